@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use nix::time::clock_getcpuclockid;
 use rustix::process::Pid;
 use tempfile::TempDir;
 use urd_proto::etcdserverpb::StatusResponse;
@@ -201,19 +202,9 @@ impl Cluster {
 
     /// CPU time of all members since their last start.
     pub fn cpu_time(&self) -> io::Result<Duration> {
-        self.each(process::cpu_time)
-    }
-
-    /// Finer than [`Cluster::cpu_time`], which counts ticks of 10 ms, but without threads that have
-    /// ended.
-    pub fn exact_cpu_time(&self) -> io::Result<Duration> {
         self.each(|pid| {
-            let tasks = fs::read_dir(format!("/proc/{}/task", pid.as_raw_nonzero()))?.flatten();
-            let texts = tasks.flat_map(|task| fs::read_to_string(task.path().join("schedstat")));
-            let times = texts.filter_map(|text| text.split(' ').next()?.parse().ok());
-            // Some kernels do not count it.
-            let sum: Duration = times.map(Duration::from_nanos).sum();
-            if sum.is_zero() { process::cpu_time(pid) } else { Ok(sum) }
+            let clock = clock_getcpuclockid(nix::unistd::Pid::from_raw(pid.as_raw_pid()))?;
+            Ok(clock.now()?.into())
         })
     }
 

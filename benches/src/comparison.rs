@@ -6,9 +6,9 @@ use std::path::Path;
 
 use crate::cluster::{Program, Security};
 use crate::floor;
-use crate::statistics::Sample;
 use crate::trial::{LoadGenerator, Trial};
 use crate::workload::Workload;
+use urd_tools::statistics::Sample;
 
 pub struct Comparison<'a> {
     pub programs: &'a [Program],

@@ -19,9 +19,9 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::fs::OFlags;
 use rustix::time::{ClockId, clock_gettime};
 
-use crate::statistics::median;
 use crate::trial::Trial;
 use crate::workload::{Extent, Workload};
+use urd_tools::statistics::median;
 
 const PAGE_BYTES: usize = 4096;
 const LOG_BYTES: usize = 16 << 20;

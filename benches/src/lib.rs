@@ -7,8 +7,10 @@
 //! | [`cluster`] | a server or cluster with fresh data |
 //! | [`workload`], [`trial`] | one load of `benchmark` on one fresh cluster |
 //! | [`loads`], [`comparison`] | the loads that etcd gets too, and their rounds |
+//! | [`operations`] | the cost of applications' patterns and of maintenance |
+//! | [`repetition`], [`noise`] | the rounds of published figures, and the machine's own noise |
 //! | [`prober`] | continuous puts and gets, for `failover` |
-//! | [`statistics`], [`judge`], [`rounds`] | figures and verdicts of many trials |
+//! | [`rounds`] | the verdicts of `regress` |
 //! | [`counts`] | instructions, allocations and other counts of a server |
 //! | [`floor`] | the latency and the CPU of bare members |
 //! | [`table`], [`page`] | output, and its place in a page of the manual |
@@ -21,13 +23,14 @@ pub mod cluster;
 pub mod comparison;
 pub mod counts;
 pub mod floor;
-pub mod judge;
 pub mod loads;
 pub mod micro;
+pub mod noise;
+pub mod operations;
 pub mod page;
 pub mod prober;
+pub mod repetition;
 pub mod rounds;
-pub mod statistics;
 pub mod table;
 pub mod trial;
 pub mod workload;

@@ -7,9 +7,9 @@
 //!
 //! To find out whether a build is slower, use `regress` with whole servers.
 
-use crate::statistics::Sample;
 use std::hash::{DefaultHasher, Hasher};
 use std::time::{Duration, Instant};
+use urd_tools::statistics::Sample;
 
 /// Repetitions at full size.
 const REPETITIONS: usize = 7;

@@ -8,6 +8,11 @@ pub fn with_table(page: &str, name: &str, table: &str) -> Option<String> {
     Some([before, &marker, table, &after].concat())
 }
 
+/// The table `name` of `page`.
+pub fn table(page: &str, name: &str) -> Option<String> {
+    Some(first_table(page.split_once(&format!("<!-- figures: {name} -->\n"))?.1))
+}
+
 /// The first table in `text`.
 pub fn first_table(text: &str) -> String {
     let lines = text.split_inclusive('\n').skip_while(|line| !is_row(line));
@@ -17,10 +22,13 @@ pub fn first_table(text: &str) -> String {
 /// The cell of `table` in the first row that is named `row`, and in the column with the heading
 /// `column`.
 pub fn cell<'a>(table: &'a str, row: &str, column: &str) -> Option<&'a str> {
-    let cells = |line: &'a str| line.split('|').skip(1).map(str::trim);
     let column = cells(table.lines().next()?).position(|heading| heading == column)?;
     let line = table.lines().find(|line| cells(line).next() == Some(row))?;
     cells(line).nth(column)
+}
+
+pub fn cells(line: &str) -> impl Iterator<Item = &str> {
+    line.split('|').skip(1).map(str::trim)
 }
 
 fn is_row(line: &str) -> bool {

@@ -3,11 +3,11 @@
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::time::Duration;
+use urd_tools::ratio::{Ratio, Verdict};
 use urd_tools::report::{BenchmarkReport, latency_histogram};
+use urd_tools::statistics::median;
 
 use crate::counts::{Count, Counts};
-use crate::judge::{Ratio, Verdict};
-use crate::statistics::median;
 use crate::table::{Table, figure};
 
 /// Begins the names of the loads that run under callgrind.
@@ -118,16 +118,20 @@ pub fn judge(load: &str, base: &[Round], head: &[Round], is_paired: bool) -> Vec
         let base = figure(median(&base).unwrap_or_default());
         let head = figure(median(&head).unwrap_or_default());
         let Ratio { estimate, low, high } = ratio;
-        let verdict = match ratio.verdict(tolerance) {
-            // A run has a dozen tails with wide intervals, and one of them is often above 1 by
-            // chance.
-            Verdict::Slower if is_noisy && low <= 1.0 + tolerance => Verdict::TooNoisy,
-            verdict => verdict,
-        };
+        let judge = if is_noisy { Ratio::verdict_of_noisy_metric } else { Ratio::verdict };
+        // The question is only whether head has lost something.
+        let verdict = judge(ratio, tolerance).max(Verdict::Same);
         let estimate = format!("{estimate:.3}");
         let interval = format!("{low:.3} to {high:.3}");
-        let cells =
-            [load.into(), name.into(), base, head, estimate, interval, verdict.name().into()];
+        let cells = [
+            load.into(),
+            name.into(),
+            base,
+            head,
+            estimate,
+            interval,
+            verdict_name(verdict).into(),
+        ];
         Some(MetricRow { cells, verdict, is_noisy })
     };
     METRICS.into_iter().filter_map(row).collect()
@@ -135,8 +139,12 @@ pub fn judge(load: &str, base: &[Round], head: &[Round], is_paired: bool) -> Vec
 
 /// The worst verdict, ignoring the noise of the metrics that always have some.
 pub fn verdict(rows: &[MetricRow]) -> Verdict {
-    let counted = rows.iter().filter(|row| !row.is_noisy || row.verdict == Verdict::Slower);
+    let counted = rows.iter().filter(|row| !row.is_noisy || row.verdict == Verdict::Worse);
     counted.map(|row| row.verdict).max().unwrap_or(Verdict::TooNoisy)
+}
+
+pub fn verdict_name(verdict: Verdict) -> &'static str {
+    if verdict == Verdict::Worse { "slower" } else { verdict.name() }
 }
 
 pub fn table(rows: &[MetricRow]) -> Table {
@@ -163,13 +171,13 @@ pub fn page(rows: &[MetricRow], has_plots: bool) -> String {
     format!(
         "<!doctype html><html lang=\"en\"><meta charset=\"utf-8\"><title>regress: {verdict}</title>\n\
          <style>body{{font-family:sans-serif}} td,th{{padding:.2em .8em;text-align:right}} \
-         .Slower{{background:#fcc}} .TooNoisy{{background:#ffd}}</style>\n\
+         .Worse{{background:#fcc}} .TooNoisy{{background:#ffd}}</style>\n\
          <h1>Verdict: {verdict}</h1>\n\
          <p>Medians of all rounds. Intervals have a confidence of 99 %.\n\
          <table><tr><th>{}\n{}</table>\n",
         HEADING.join("<th>"),
         rows.iter().map(row).collect::<String>(),
-        verdict = verdict(rows).name(),
+        verdict = verdict_name(verdict(rows)),
     )
 }
 
@@ -197,7 +205,7 @@ mod tests {
                 .collect()
         };
         let judged = |each| verdict(&judge("count-put", &counted(100), &counted(each), true));
-        assert_eq!([100, 103].map(judged), [Verdict::Same, Verdict::Slower]);
+        assert_eq!([100, 103].map(judged), [Verdict::Same, Verdict::Worse]);
     }
 
     #[test]
@@ -207,10 +215,10 @@ mod tests {
             judge("put", &base, &rounds(|round| [500_000, 2_000_000][round as usize % 2]), true);
         assert_eq!((noisy[1].verdict, verdict(&noisy)), (Verdict::TooNoisy, Verdict::Same));
         let slower = judge("put", &base, &rounds(|_| 2_000_000), true);
-        assert_eq!((slower[0].verdict, verdict(&slower)), (Verdict::Same, Verdict::Slower));
+        assert_eq!((slower[0].verdict, verdict(&slower)), (Verdict::Same, Verdict::Worse));
         assert!(
             page(&slower, true)
-                .contains("\"Slower\"><td><a href=\"put-head.html\">put</a><td>p99 us")
+                .contains("\"Worse\"><td><a href=\"put-head.html\">put</a><td>p99 us")
         );
     }
 }

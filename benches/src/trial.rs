@@ -64,9 +64,14 @@ impl TrialArgs {
         self.benchmark.clone().map_or_else(build, Ok).map(LoadGenerator)
     }
 
+    /// The text of `--only`.
+    pub fn name_part(&self) -> &str {
+        self.only.as_deref().unwrap_or_default()
+    }
+
     /// The chosen ones of `all` loads. Fails if there are none.
     pub fn choose(&self, all: &[Workload]) -> io::Result<Vec<Workload>> {
-        let part = self.only.as_deref().unwrap_or_default();
+        let part = self.name_part();
         let chosen = all.iter().filter(|workload| workload.name.contains(part));
         let chosen: Vec<Workload> = chosen.copied().collect();
         if chosen.is_empty() {
@@ -186,9 +191,9 @@ fn idle(server: &Cluster, workload: &Workload) -> io::Result<Trial> {
         Extent::Lasting(time) => time,
     };
     std::thread::sleep(SETTLING_TIME);
-    let begin = server.exact_cpu_time()?;
+    let begin = server.cpu_time()?;
     std::thread::sleep(time);
-    let cpu = server.exact_cpu_time()?.saturating_sub(begin);
+    let cpu = server.cpu_time()?.saturating_sub(begin);
     Ok(Trial { server_cpu_percent: 100.0 * cpu.div_duration_f64(time), ..Trial::default() })
 }
 

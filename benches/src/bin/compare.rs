@@ -27,10 +27,12 @@ use urd_benches::cargo;
 use urd_benches::cluster::{Program, Security};
 use urd_benches::comparison::{Comparison, Trials, sample};
 use urd_benches::loads;
-use urd_benches::statistics::Sample;
+use urd_benches::operations::{self, Operations, Subject};
+use urd_benches::repetition::Repetition;
 use urd_benches::table::{Table, figure};
 use urd_benches::trial::{Trial, TrialArgs};
 use urd_benches::workload::{Extent, Workload};
+use urd_tools::statistics::Sample;
 
 /// Runs the same load on etcd and on Urd, and prints the ratios.
 ///
@@ -39,6 +41,9 @@ use urd_benches::workload::{Extent, Workload};
 /// run on this machine and share its cores and disk. So the figures compare the costs of both
 /// servers. They do not show the speed of a cluster on several machines. CPU and memory are sums
 /// over the members.
+///
+/// A last table has the CPU time of applications' patterns and of maintenance on one member, at a
+/// usual size and at ten times that size.
 #[derive(Debug, Parser)]
 #[command(name = "compare")]
 struct Cli {
@@ -71,6 +76,9 @@ struct Cli {
     /// Compare Urd on io_uring, in etcd's place, with Urd on epoll
     #[arg(long, conflicts_with = "etcd")]
     epoll: bool,
+    /// Measure only the table of operations
+    #[arg(long, conflicts_with_all = ["peer", "seconds", "burst", "members", "tls", "epoll"])]
+    operations: bool,
     #[command(flatten)]
     flags: TrialArgs,
     #[arg(long, default_value = "markdown")]
@@ -149,7 +157,14 @@ fn compare(cli: &Cli) -> io::Result<()> {
     let security = if cli.tls { Security::Tls } else { Security::Plain };
     // `--only` must name a load, but not one for each number of members.
     let all: Vec<Workload> = cli.members.iter().flat_map(|it| offered(cli, *it)).collect();
-    let chosen = cli.flags.choose(&all)?;
+    let part = cli.flags.name_part();
+    let is_plain = cli.peer.is_empty() && !(cli.burst || cli.tls || cli.epoll);
+    let has_operations = is_plain && cli.members.contains(&1) && operations::has_any(part);
+    let chosen = match cli.flags.choose(if cli.operations { &[] } else { &all }) {
+        Err(_) if has_operations => Vec::new(),
+        chosen => chosen?,
+    };
+    let subjects = has_operations.then(|| subjects(cli, &programs)).transpose()?;
     for &members in &cli.members {
         let mut workloads = offered(cli, members);
         workloads.retain(|workload| chosen.contains(workload));
@@ -170,7 +185,33 @@ fn compare(cli: &Cli) -> io::Result<()> {
             Output::Markdown => print_markdown(&results),
         }
     }
+    let Some(subjects) = subjects else { return Ok(()) };
+    let repetition = Repetition { rounds: cli.rounds, root: &root };
+    let divisor = if cli.flags.quick { 100 } else { 1 };
+    let costs =
+        Operations { subjects, benchmark: &generator.0, repetition, divisor }.measure(part)?;
+    match cli.output {
+        Output::Json => println!("{}", serde_json::to_string_pretty(&costs.rows())?),
+        Output::Markdown => {
+            let sizes =
+                if cli.flags.quick { " With --quick, all sizes are a hundredth." } else { "" };
+            println!(
+                "CPU time on one member. The sizes in bold are multiplied by ten.{sizes}\n\n{}",
+                costs.table()
+            );
+        }
+    }
     Ok(())
+}
+
+/// `programs` are etcd and Urd.
+fn subjects(cli: &Cli, programs: &[Program]) -> io::Result<[Subject; 2]> {
+    if cli.urd.is_none() {
+        for tool in ["urdctl", "urdutl"] {
+            cargo::build(&cargo::repository(), &cargo::target_directory(), tool, tool)?;
+        }
+    }
+    Ok([Subject::etcd(programs[0].clone())?, Subject::urd(programs[1].clone())?])
 }
 
 /// All loads for so many members, with the sizes that the flags ask for.

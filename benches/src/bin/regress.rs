@@ -2,7 +2,7 @@
 //! with a stored baseline.
 //!
 //! Each round starts a new server of both, and loads them in turn for short slices. So a slow
-//! moment of the machine affects both, and no single process decides. `urd_benches::judge` has the
+//! moment of the machine affects both, and no single process decides. `urd_tools::ratio` has the
 //! rule, and `--help` states it.
 
 #[macro_use]
@@ -17,10 +17,10 @@ use std::process::ExitCode;
 use urd_benches::cargo;
 use urd_benches::cluster::{Cluster, Program, Security};
 use urd_benches::counts::{self, Callgrind};
-use urd_benches::judge::Verdict;
 use urd_benches::rounds::{self, COUNTED_PREFIX, MetricRow, Round, Rounds};
 use urd_benches::trial::{LoadGenerator, TrialArgs};
 use urd_benches::workload::{ConnectTo, Extent, Operation, Workload};
+use urd_tools::ratio::Verdict;
 
 const RULE: &str = "\
 For each metric, the ratio of head to base has an interval with a confidence of 99 %. The tolerance is
@@ -97,8 +97,8 @@ struct Bench {
 
 fn main() -> ExitCode {
     match regress(&Cli::parse()) {
-        Ok(Verdict::Same) => ExitCode::SUCCESS,
-        Ok(Verdict::Slower) => ExitCode::FAILURE,
+        Ok(Verdict::Better | Verdict::Same) => ExitCode::SUCCESS,
+        Ok(Verdict::Worse) => ExitCode::FAILURE,
         Ok(Verdict::TooNoisy) => ExitCode::from(3),
         Err(error) => {
             eprintln!("regress: {error}");
@@ -154,7 +154,7 @@ fn regress(cli: &Cli) -> io::Result<Verdict> {
     println!(
         "{}\nVerdict: {}. See {}/index.html",
         rounds::table(&rows),
-        verdict.name(),
+        rounds::verdict_name(verdict),
         out.display()
     );
     Ok(verdict)
@@ -249,7 +249,7 @@ impl Bench {
             self.generator.load(server, workload, &[])?;
         }
         // Background work goes on between a server's slices, so its CPU counts for the whole round.
-        let cpu = |(side, server): &(usize, Cluster)| Ok((*side, server.exact_cpu_time()?));
+        let cpu = |(side, server): &(usize, Cluster)| Ok((*side, server.cpu_time()?));
         let before = servers.iter().map(cpu).collect::<io::Result<BTreeMap<_, _>>>()?;
         let mut rounds = vec![Round::default(); sides.len()];
         for _ in 0..SLICES {
@@ -262,7 +262,7 @@ impl Bench {
             servers.reverse();
         }
         for (side, server) in &servers {
-            rounds[*side].set_cpu(server.exact_cpu_time()?.saturating_sub(before[side]));
+            rounds[*side].set_cpu(server.cpu_time()?.saturating_sub(before[side]));
         }
         for (side, round) in sides.iter_mut().zip(rounds) {
             side.push(round);

@@ -20,6 +20,8 @@ pub(crate) struct CommonArgs {
     pub(crate) endpoints: Vec<String>,
     #[command(flatten)]
     pub(crate) page: PageArgs,
+    #[command(flatten)]
+    pub(crate) rounds: RoundArgs,
     /// Total number of connections
     #[arg(long, global = true, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) conns: u32,
@@ -49,8 +51,8 @@ pub(crate) struct CommonArgs {
     /// or if requests only fail for this long; 0 is no limit
     #[arg(long, global = true, default_value = "60s", value_parser = duration)]
     pub(crate) request_timeout: Duration,
-    /// Exit with 3 if this holds, such as 'p99>5ms', 'throughput<1000' or 'errors>0.1%'. May be
-    /// repeated
+    /// Exit with 3 if this holds, such as 'p99>5ms', 'throughput<1000', 'errors>0.1%' or
+    /// 'too-noisy'. May be repeated
     #[arg(long, global = true, value_name = "CONDITION")]
     pub(crate) fail_if: Vec<Threshold>,
     /// Output format. `etcd` is the summary of etcd's tool, with percentiles in seconds
@@ -274,4 +276,45 @@ pub(crate) struct PageArgs {
     /// Compare this run with an earlier --report
     #[arg(long, global = true, value_name = "FILE")]
     pub(crate) report_compare: Option<PathBuf>,
+    /// Also write the latencies as an HdrHistogram log, with one interval for each round
+    #[arg(long, global = true, value_name = "FILE")]
+    pub(crate) histogram_log: Option<PathBuf>,
+}
+
+#[derive(Clone, Debug, Args)]
+pub(crate) struct RoundArgs {
+    /// Run the workload for this time first, without measuring it
+    #[arg(long, global = true, default_value = "0", value_parser = duration)]
+    pub(crate) warm_up: Duration,
+    /// Run the workload this many times. --total and --duration apply to each round [default: 1,
+    /// or 20 in a comparison]
+    #[arg(long, global = true, value_parser = clap::value_parser!(u32).range(1..=1000))]
+    pub(crate) rounds: Option<u32>,
+    /// Compare with the --output=json of an earlier run, and exit with 3 if this one is worse
+    #[arg(long, global = true, value_name = "FILE")]
+    pub(crate) baseline: Option<PathBuf>,
+    /// Alternate the rounds with this other cluster, and exit with 3 if --endpoints is worse
+    #[arg(long, global = true, value_name = "ENDPOINTS", value_delimiter = ',')]
+    pub(crate) against: Vec<String>,
+    /// The difference that a comparison accepts in throughput and p50. It accepts twice as much in
+    /// other latencies [default: 10%]
+    #[arg(long, global = true, value_name = "PERCENT", value_parser = percentage)]
+    pub(crate) tolerance: Option<f64>,
+}
+
+impl RoundArgs {
+    pub(crate) fn compares(&self) -> bool {
+        self.baseline.is_some() || !self.against.is_empty()
+    }
+
+    pub(crate) fn count(&self) -> u32 {
+        self.rounds.unwrap_or(if self.compares() { 20 } else { 1 })
+    }
+}
+
+/// Returns a fraction. The sign is required, because 0.1 could mean 10% or 0.1%.
+fn percentage(text: &str) -> Result<f64, &'static str> {
+    let percent = text.strip_suffix('%').and_then(|number| number.trim().parse::<f64>().ok());
+    let percent = percent.filter(|percent| percent.is_finite() && *percent > 0.0);
+    percent.map(|percent| percent / 100.0).ok_or("write a percentage above zero, such as 5%")
 }

@@ -2,12 +2,14 @@
 //!
 //! A flag that the workload does not support is refused.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::args::{CommonArgs, LoadLimits, PutArgs, RangeArgs};
 use crate::scenarios::{
-    Scenario, connect, fairness, gateway, kubernetes, lease_keepalive, range, stm, txn_mixed,
-    txn_put, unary, watch, watch_get, watch_latency,
+    Scenario, connect, discovery, documents, fairness, gateway, kubernetes, lease_keepalive, lock,
+    queue, range, stm, txn_mixed, txn_put, unary, watch, watch_get, watch_latency, watch_many,
+    watch_resume,
 };
 use clap::{Parser, Subcommand};
 use urd_tools::grpc::endpoint::Endpoint;
@@ -28,6 +30,9 @@ pub(crate) struct Cli {
     /// The rate of the current run of a sweep.
     #[arg(skip)]
     pub(crate) swept_rate: Option<u64>,
+    /// See [`crate::settings`].
+    #[arg(skip)]
+    pub(crate) settings: BTreeMap<String, String>,
 }
 
 #[derive(Clone, Debug, Subcommand)]
@@ -78,6 +83,34 @@ pub(crate) enum WorkloadArgs {
     /// first page. Watchers with previous values and progress notifications watch --prefix. They
     /// must get every event once, in order. Event objects share one-hour leases.
     Kubernetes(kubernetes::KubernetesArgs),
+    /// Benchmark watchers that resume from an old revision, as after a restart
+    ///
+    /// Each request opens a stream, creates its watchers one after the other, and ends when each
+    /// has received the two events of its key.
+    WatchResume(watch_resume::WatchResumeArgs),
+    /// Benchmark one client that watches many keys on one stream
+    ///
+    /// Each request updates some of the keys in a transaction, and ends when their events have
+    /// arrived.
+    WatchMany(watch_many::WatchManyArgs),
+    /// Benchmark a work queue
+    ///
+    /// Each request adds an item, and then claims the first one. Every item must be claimed once.
+    Queue(queue::QueueArgs),
+    /// Benchmark a lock that all clients compete for
+    ///
+    /// Each request acquires the lock, reads its key, and releases it. It must never have two
+    /// holders.
+    Lock(lock::LockArgs),
+    /// Benchmark service discovery, with watchers of a prefix and a mass expiry
+    ///
+    /// Each request grants a lease, renews it, and registers an instance with it. Every watcher
+    /// must see each instance appear, and disappear no sooner than its lease ends.
+    Discovery(discovery::DiscoveryArgs),
+    /// Benchmark puts, gets and lists of JSON documents
+    ///
+    /// Every document that is read must be intact, and no older than its last acknowledged put.
+    Documents(documents::DocumentsArgs),
 }
 
 impl WorkloadArgs {
@@ -96,6 +129,12 @@ impl WorkloadArgs {
             WorkloadArgs::Fairness(_) => "fairness",
             WorkloadArgs::Gateway(_) => "gateway",
             WorkloadArgs::Kubernetes(_) => "kubernetes",
+            WorkloadArgs::WatchResume(_) => "watch-resume",
+            WorkloadArgs::WatchMany(_) => "watch-many",
+            WorkloadArgs::Queue(_) => "queue",
+            WorkloadArgs::Lock(_) => "lock",
+            WorkloadArgs::Discovery(_) => "discovery",
+            WorkloadArgs::Documents(_) => "documents",
         }
     }
 
@@ -124,6 +163,12 @@ impl WorkloadArgs {
             WorkloadArgs::Fairness(fairness) => fairness.limits(),
             WorkloadArgs::Gateway(gateway) => gateway.amount.limits(),
             WorkloadArgs::Kubernetes(kubernetes) => kubernetes.amount.limits(),
+            WorkloadArgs::WatchResume(watch) => watch.limits(),
+            WorkloadArgs::WatchMany(watch) => watch.limits(),
+            WorkloadArgs::Queue(queue) => queue.amount.limits(),
+            WorkloadArgs::Lock(lock) => lock.amount.limits(),
+            WorkloadArgs::Discovery(discovery) => discovery.amount.limits(),
+            WorkloadArgs::Documents(documents) => documents.amount.limits(),
         }
     }
 }
@@ -152,11 +197,19 @@ impl Cli {
             let reason = "only for put, for range in one request, and for kubernetes";
             return Err(format!("--survive-failover: {reason}"));
         }
-        let tls = common.tls(HTTP_2)?;
-        let endpoint = |text: &String| {
-            Endpoint::new(text, &tls).map_err(|error| format!("--endpoints: {error}"))
-        };
-        common.endpoints.iter().map(endpoint).collect()
+        self.endpoints_of("--endpoints", &common.endpoints)
+    }
+
+    /// Parses the values of `flag`.
+    pub(crate) fn endpoints_of(
+        &self,
+        flag: &str,
+        texts: &[String],
+    ) -> Result<Vec<Endpoint>, String> {
+        let tls = self.common.tls(HTTP_2)?;
+        let endpoint =
+            |text: &String| Endpoint::new(text, &tls).map_err(|error| format!("{flag}: {error}"));
+        texts.iter().map(endpoint).collect()
     }
 }
 
@@ -182,6 +235,12 @@ pub(crate) fn new_scenario(cli: &Cli) -> Result<Arc<dyn Scenario>, String> {
         WorkloadArgs::Fairness(args) => Arc::new(fairness::Fairness::new(args, seed)),
         WorkloadArgs::Gateway(args) => Arc::new(gateway::Gateway::new(args, &cli.common)),
         WorkloadArgs::Kubernetes(args) => Arc::new(kubernetes::Kubernetes::new(args, &cli.common)?),
+        WorkloadArgs::WatchResume(args) => Arc::new(watch_resume::WatchResume::new(args, seed)),
+        WorkloadArgs::WatchMany(args) => Arc::new(watch_many::WatchMany::new(args, &cli.common)?),
+        WorkloadArgs::Queue(args) => Arc::new(queue::Queue::new(args)),
+        WorkloadArgs::Lock(args) => Arc::new(lock::Lock::new(args)),
+        WorkloadArgs::Discovery(args) => Arc::new(discovery::Discovery::new(args)),
+        WorkloadArgs::Documents(args) => Arc::new(documents::Documents::new(args, seed)?),
     })
 }
 

@@ -12,27 +12,33 @@
 //! | [`schedule`] | the schedule of requests |
 //! | [`awaited`], [`record`], [`shortfall`] | the open requests, their results, and those without one |
 //! | [`run`], [`start`] | connects, starts the threads and adds up |
-//! | [`sweep`] | runs at several rates |
-//! | [`text`], [`mod@report`] | the results as text, and as a page with plots |
+//! | [`cluster`], [`rounds`], [`sweep`] | repeated runs, and runs at several rates |
+//! | [`settings`], [`compare`], [`threshold`] | the verdict |
+//! | [`text`], [`mod@report`], [`histogram_log`] | the results as text, as a page with plots, and for other tools |
 //! | [`scenarios`] | the workloads, with one task per client |
 //! | [`failover`] | the choice of another member after a failure |
 //!
 //! Exit codes: 0, all requests were successful (after the errors that `--survive-failover`
 //! tolerates) and all events arrived; 1, some did not, or the load could not be prepared; 2, the
-//! command line is wrong; 3, the run has missed a [`threshold`].
+//! command line is wrong; 3, the run has missed a threshold, or is worse than its base.
 
 mod args;
 mod awaited;
 mod cli;
+mod cluster;
+mod compare;
 mod control;
 mod failover;
 mod generate;
+mod histogram_log;
 mod output;
 mod record;
 mod report;
+mod rounds;
 mod run;
 mod scenarios;
 mod schedule;
+mod settings;
 mod shortfall;
 mod start;
 mod sweep;
@@ -41,23 +47,27 @@ mod threshold;
 mod workload;
 
 use cli::{Cli, WorkloadArgs};
+use cluster::Cluster;
+use compare::Comparison;
 use output::{complain, print};
 use report::HtmlReport;
-use scenarios::Scenario;
 use std::process::ExitCode;
-use std::sync::Arc;
 use sweep::Sweep;
 use threshold::Threshold;
 use urd_tools::grpc::endpoint::Endpoint;
-use urd_tools::login::ClientCredentials;
+use urd_tools::ratio::Verdict;
 use urd_tools::report::BenchmarkReport;
-use urd_tools::tls::HTTP_2;
 
 use self::args::ReportFormat;
 
-enum Mode {
-    Single(Arc<dyn Scenario>, Option<Box<HtmlReport>>),
-    Sweep(Sweep),
+/// A command line that has passed all checks that need no server.
+struct Plan {
+    endpoints: Vec<Endpoint>,
+    /// Empty without `--against`.
+    other_endpoints: Vec<Endpoint>,
+    comparison: Option<Comparison>,
+    html_report: Option<HtmlReport>,
+    sweep: Option<Sweep>,
 }
 
 fn main() -> ExitCode {
@@ -65,24 +75,15 @@ fn main() -> ExitCode {
     if !cli.common.spin.is_zero() {
         complain("--spin has no effect");
     }
-    let prepared = cli.checked_endpoints().and_then(|endpoints| {
-        threshold::check_none_dropped(std::env::args_os(), &cli.common.fail_if)?;
-        let scenario = cli::new_scenario(&cli)?;
-        let mode = if cli.common.sweep.is_empty() {
-            Mode::Single(scenario, HtmlReport::prepare(&cli.common, &endpoints)?.map(Box::new))
-        } else {
-            Mode::Sweep(Sweep::prepare(&cli)?)
-        };
-        Ok((endpoints, mode))
-    });
-    let (endpoints, mode) = match prepared {
-        Ok(prepared) => prepared,
+    cli.settings = settings::of_arguments(std::env::args_os());
+    let plan = match plan(&cli) {
+        Ok(plan) => plan,
         Err(error) => {
             complain(&error);
             return ExitCode::from(2);
         }
     };
-    match benchmark(&mut cli, endpoints, mode) {
+    match benchmark(&mut cli, plan) {
         Ok(missed) => {
             missed.iter().for_each(|text| complain(text));
             ExitCode::from(if missed.is_empty() { 0 } else { 3 })
@@ -94,54 +95,99 @@ fn main() -> ExitCode {
     }
 }
 
+fn plan(cli: &Cli) -> Result<Plan, String> {
+    let common = &cli.common;
+    let endpoints = cli.checked_endpoints()?;
+    let other_endpoints = cli.endpoints_of("--against", &common.rounds.against)?;
+    threshold::check_none_dropped(std::env::args_os(), &common.fail_if)?;
+    cli::new_scenario(cli)?;
+    let sweep = (!common.sweep.is_empty()).then(|| Sweep::prepare(cli)).transpose()?;
+    let comparison = Comparison::prepare(cli)?;
+    common.page.histogram_log.as_deref().map_or(Ok(()), histogram_log::check_file)?;
+    let html_report = match sweep {
+        None => HtmlReport::prepare(common, &endpoints, &other_endpoints)?,
+        Some(_) => None,
+    };
+    Ok(Plan { endpoints, other_endpoints, comparison, html_report, sweep })
+}
+
 /// Runs the workload and prints its report. Fails afterwards if the report has errors. Returns the
-/// thresholds that it has missed.
-fn benchmark(cli: &mut Cli, endpoints: Vec<Endpoint>, mode: Mode) -> Result<Vec<String>, String> {
-    let endpoints = log_in(cli, endpoints)?;
-    // Choose the endpoints to connect to at the start, and those to which lost connections may
-    // move.
-    let (endpoints, failover_endpoints) =
-        match (cli.common.target_leader, cli.common.survive_failover) {
-            (true, _) => {
-                let tls = cli.common.tls(HTTP_2)?;
-                let (leader, all) =
-                    start::executor()?.run(control::find_leader(&endpoints, &tls))?;
-                (vec![leader], all)
-            }
-            (false, true) => {
-                (start::executor()?.run(control::reachable_endpoints(&endpoints))?, endpoints)
-            }
-            (false, false) => (endpoints.clone(), endpoints),
-        };
-    let run = |cli: &Cli, scenario| run::run(cli, &endpoints, &failover_endpoints, scenario);
-    let verdict = match mode {
-        Mode::Single(scenario, html_report) => {
-            let finished = run(cli, scenario)?;
-            let verdict = judge(&finished.report, &cli.common.fail_if);
-            print_report(cli, &finished.report)?;
-            html_report.map_or(Ok(()), |html_report| html_report.write(finished))?;
-            verdict
+/// reasons for the exit code 3.
+fn benchmark(cli: &mut Cli, mut plan: Plan) -> Result<Vec<String>, String> {
+    let credentials = cli.common.credentials()?;
+    let cluster = Cluster::find(cli, std::mem::take(&mut plan.endpoints), &credentials)?;
+    let verdict = if let Some(sweep) = plan.sweep {
+        cli.swept_rate = cli.common.sweep.first().copied();
+        if let Some(failed) = cluster.warm_up(cli)? {
+            print_report(cli, &failed.report)?;
+            check_errors(&failed.report)?;
         }
-        Mode::Sweep(sweep) => {
-            let reports = sweep.run(cli, |cli| Ok(run(cli, cli::new_scenario(cli)?)?.report))?;
-            reports.iter().try_for_each(check_errors).map(|()| Vec::new())
-        }
+        let reports = sweep.run(cli, |cli| Ok(cluster.run(cli)?.report))?;
+        reports.iter().try_for_each(check_errors).map(|()| Vec::new())
+    } else {
+        let other = (!plan.other_endpoints.is_empty())
+            .then(|| Cluster::find(cli, std::mem::take(&mut plan.other_endpoints), &credentials))
+            .transpose()
+            .map_err(|error| format!("--against: {error}"))?;
+        measure(cli, &cluster, other.as_ref(), plan)?
     };
     if let WorkloadArgs::Put(put) = &cli.workload
         && put.check_hashkv
     {
-        print_hash_kv(cli, &endpoints[0])?;
+        print_hash_kv(cli, cluster.first_endpoint())?;
     }
     verdict
 }
 
-/// A threshold for errors covers only requests that failed. It excuses neither a run that ended
-/// early nor a lost event.
-fn judge(report: &BenchmarkReport, thresholds: &[Threshold]) -> Result<Vec<String>, String> {
-    if report.errors > report.failed || !thresholds.iter().any(Threshold::limits_errors) {
-        check_errors(report)?;
+/// Runs the rounds, and writes all outputs. The inner result is the verdict on a finished run.
+fn measure(
+    cli: &mut Cli,
+    cluster: &Cluster,
+    other: Option<&Cluster>,
+    plan: Plan,
+) -> Result<Result<Vec<String>, String>, String> {
+    let (own_rounds, other_rounds) = rounds::run(cli, cluster, other)?;
+    let mut report = own_rounds.report();
+    let other_report = other_rounds.as_ref().map(rounds::Rounds::report);
+    let thresholds = &cli.common.fail_if;
+    let mut outcome = check_unexcused_errors(&report, thresholds);
+    if let Some(other) = &other_report {
+        report.warnings.extend(other.warnings.iter().map(|it| format!("--against: {it}")));
+        let errors = other.error_counts.iter();
+        report.warnings.extend(errors.map(|(text, count)| format!("--against: [{count}] {text}")));
+        let checked = check_unexcused_errors(other, thresholds);
+        outcome = checked.map_err(|error| format!("--against: {error}")).and(outcome);
     }
-    Ok(thresholds.iter().filter_map(|threshold| threshold.miss(report)).collect())
+    if let Some(comparison) = plan.comparison.filter(|_| outcome.is_ok()) {
+        report.comparison = Some(comparison.judge(&report, other_report.as_ref()));
+    }
+    print_report(cli, &report)?;
+    if let Some(file) = &cli.common.page.histogram_log {
+        histogram_log::write(file, &own_rounds, other_rounds.as_ref())?;
+    }
+    if let Some(html_report) = plan.html_report {
+        html_report.write(&report, own_rounds, other_rounds)?;
+    }
+    let mut missed: Vec<_> = thresholds.iter().filter_map(|it| it.miss(&report)).collect();
+    match &report.comparison {
+        Some(it) if it.verdict == Verdict::Worse => missed.push(format!("worse than {}", it.base)),
+        Some(it) if it.verdict == Verdict::TooNoisy => {
+            complain(
+                "too noisy to compare: raise --rounds or --tolerance, or use a quieter machine",
+            );
+        }
+        _ => {}
+    }
+    Ok(outcome.map(|()| missed))
+}
+
+fn check_unexcused_errors(
+    report: &BenchmarkReport,
+    thresholds: &[Threshold],
+) -> Result<(), String> {
+    let are_excused =
+        report.has_only_failed_requests() && thresholds.iter().any(Threshold::limits_errors);
+    if are_excused { Ok(()) } else { check_errors(report) }
 }
 
 fn check_errors(report: &BenchmarkReport) -> Result<(), String> {
@@ -160,19 +206,16 @@ fn print_report(cli: &Cli, report: &BenchmarkReport) -> Result<(), String> {
         ReportFormat::Text => text.to_string(),
         ReportFormat::Etcd => text::EtcdReport(text).to_string(),
     })?;
+    if let Some(comparison) = &report.comparison {
+        let table = compare::Table(comparison).to_string();
+        // The other formats are read by programs, which expect nothing else.
+        match cli.common.output {
+            ReportFormat::Text => print(&table)?,
+            ReportFormat::Json | ReportFormat::Etcd => complain(table.trim()),
+        }
+    }
     report.warnings.iter().for_each(|warning| complain(warning));
     Ok(())
-}
-
-/// Logs in, so that requests to all endpoints use the user's token.
-fn log_in(cli: &Cli, endpoints: Vec<Endpoint>) -> Result<Vec<Endpoint>, String> {
-    let credentials = cli.common.credentials()?;
-    if credentials == ClientCredentials::None {
-        return Ok(endpoints);
-    }
-    let login = control::log_in(&endpoints, credentials, cli.common.dial_timeout());
-    let login = Some(Arc::new(start::executor()?.run(login)?));
-    Ok(endpoints.into_iter().map(|endpoint| endpoint.with_login(login.clone())).collect())
 }
 
 fn print_hash_kv(cli: &Cli, endpoint: &Endpoint) -> Result<(), String> {

@@ -27,13 +27,27 @@ pub(crate) struct LoadMeasurements {
     pub(crate) unanswered_due_ns: Vec<u64>,
     /// Set only after all threads are merged.
     pub(crate) never_sent: u64,
-    /// Requests that were due while all clients were busy, and the sum of their waits.
-    pub(crate) waited_for_client: u64,
-    pub(crate) client_wait_ns: f64,
+    pub(crate) client_waits: ClientWaits,
     kinds: BTreeMap<&'static str, KindMeasurements>,
     pub(crate) counters: BTreeMap<&'static str, u64>,
+    /// Counters that keep their highest value, where the others keep a sum.
+    pub(crate) peaks: BTreeMap<&'static str, u64>,
     /// Latencies over time. `None` without `--report`.
     pub(crate) latencies_over_time: Option<Latencies>,
+}
+
+/// The requests that were due while all clients were busy.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct ClientWaits {
+    pub(crate) count: u64,
+    pub(crate) sum_ns: f64,
+}
+
+impl ClientWaits {
+    pub(crate) fn add(&mut self, other: ClientWaits) {
+        self.count += other.count;
+        self.sum_ns += other.sum_ns;
+    }
 }
 
 /// Latencies and errors of one kind of measured operation, such as `txn-put` or `lease-grant`.
@@ -68,10 +82,10 @@ impl LoadMeasurements {
             sent: 0,
             unanswered_due_ns: Vec::new(),
             never_sent: 0,
-            waited_for_client: 0,
-            client_wait_ns: 0.0,
+            client_waits: ClientWaits::default(),
             kinds: BTreeMap::new(),
             counters: BTreeMap::new(),
+            peaks: BTreeMap::new(),
             latencies_over_time: None,
         }
     }
@@ -84,10 +98,8 @@ impl LoadMeasurements {
         *self.counters.entry(counter).or_default() += amount;
     }
 
-    /// Keeps the highest `value` in a counter. Only one thread may do that, as the counters of all
-    /// threads are summed up.
     pub(crate) fn raise_counter_to(&mut self, counter: &'static str, value: u64) {
-        let peak = self.counters.entry(counter).or_default();
+        let peak = self.peaks.entry(counter).or_default();
         *peak = value.max(*peak);
     }
 
@@ -147,8 +159,7 @@ impl LoadMeasurements {
         self.last_response_ns = self.last_response_ns.max(other.last_response_ns);
         self.sent += other.sent;
         self.unanswered_due_ns.extend(other.unanswered_due_ns);
-        self.waited_for_client += other.waited_for_client;
-        self.client_wait_ns += other.client_wait_ns;
+        self.client_waits.add(other.client_waits);
         if self.sums_by_second.len() < other.sums_by_second.len() {
             self.sums_by_second.resize(other.sums_by_second.len(), SecondSums::default());
         }
@@ -159,6 +170,9 @@ impl LoadMeasurements {
             self.kind_mut(name).merge(&kind);
         }
         add_counts(&mut self.counters, &other.counters);
+        for (counter, peak) in other.peaks {
+            self.raise_counter_to(counter, peak);
+        }
         match (&mut self.latencies_over_time, other.latencies_over_time) {
             (Some(latencies), Some(other)) => latencies.merge(other),
             (latencies, other) => *latencies = latencies.take().or(other),

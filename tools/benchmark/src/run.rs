@@ -5,7 +5,7 @@
 
 use crate::cli::Cli;
 use crate::failover::FailoverPlan;
-use crate::record::LoadMeasurements;
+use crate::record::{ClientWaits, LoadMeasurements};
 use crate::report::timeline::Latencies;
 use crate::scenarios::Scenario;
 use crate::scenarios::thread::{Method, ScenarioThread, ThreadPlan};
@@ -25,6 +25,9 @@ pub(crate) struct FinishedRun {
     /// Latencies over time. `None` without `--report`.
     pub(crate) latencies: Option<Latencies>,
     pub(crate) started_at: Instant,
+    pub(crate) client_waits: ClientWaits,
+    /// The counters of `report` that are not sums.
+    pub(crate) peak_names: Vec<&'static str>,
 }
 
 /// Runs the workload against `endpoints`. With `--survive-failover`, lost connections move to one
@@ -87,8 +90,16 @@ pub(crate) fn run(
         run_start,
         cpu_time_at_end,
     );
-    report.warnings = shortfall::warnings(&report, &measurements);
-    Ok(FinishedRun { report, latencies, started_at: schedule.start_time() })
+    let client_waits = measurements.client_waits;
+    report.warnings = shortfall::warnings(&report, client_waits);
+    let peak_names = measurements.peaks.into_keys().collect();
+    Ok(FinishedRun {
+        report,
+        latencies,
+        started_at: schedule.start_time(),
+        client_waits,
+        peak_names,
+    })
 }
 
 /// Runs the scenario on a thread for each of `plans`. Returns their merged measurements and the
@@ -223,9 +234,13 @@ fn build_report(
         counters: measurements
             .counters
             .iter()
+            .chain(&measurements.peaks)
             .map(|(&name, &count)| (name.into(), count))
             .collect(),
         error_counts: measurements.error_counts.clone(),
+        settings: cli.settings.clone(),
+        rounds: Vec::new(),
+        comparison: None,
     }
 }
 

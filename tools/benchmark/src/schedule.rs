@@ -27,7 +27,7 @@ pub(crate) struct Schedule {
     duration_ns: u64,
     /// When an open loop gives up the requests that are overdue.
     backlog_end_ns: u64,
-    /// A request has timed out, which ends the run on all threads.
+    /// A request has timed out or had a wrong result, which ends the run on all threads.
     pub(crate) is_aborted: AtomicBool,
     /// The workload has done its job, and needs no further requests.
     pub(crate) is_fulfilled: AtomicBool,

@@ -3,11 +3,11 @@
 use hdrhistogram::Histogram;
 use urd_tools::report::BenchmarkReport;
 
-use crate::record::LoadMeasurements;
+use crate::record::{ClientWaits, LoadMeasurements};
 use crate::schedule::Schedule;
 
 const UNANSWERED: &str = "no response by the end of the run";
-const NEVER_SENT: &str = "never sent, because the run ended early";
+pub(crate) const NEVER_SENT: &str = "never sent, because the run ended early";
 /// A long schedule has billions of requests. Those that were never sent are recorded in groups.
 const GROUPS_MAX: u64 = 100_000;
 /// Clients are too few if this share of the requests, and of the latency, is due to waiting for one.
@@ -60,7 +60,7 @@ fn record_in_groups(
 }
 
 /// The reasons why the figures may not describe the server at the requested rate.
-pub(crate) fn warnings(report: &BenchmarkReport, measurements: &LoadMeasurements) -> Vec<String> {
+pub(crate) fn warnings(report: &BenchmarkReport, waits: ClientWaits) -> Vec<String> {
     let mut warnings = Vec::new();
     if report.seconds < JUDGED_SECONDS_MIN {
         return warnings;
@@ -71,8 +71,9 @@ pub(crate) fn warnings(report: &BenchmarkReport, measurements: &LoadMeasurements
             "the requested rate of {rate} per second was not sustained: {requests_per_second:.0} per second were answered"
         ));
     }
-    let waiting_share = measurements.waited_for_client as f64 / measurements.sent.max(1) as f64;
-    let average_wait_ns = measurements.client_wait_ns / measurements.sent.max(1) as f64;
+    let sent = (report.requests + report.failed + report.unanswered).max(1) as f64;
+    let waiting_share = waits.count as f64 / sent;
+    let average_wait_ns = waits.sum_ns / sent;
     if waiting_share > WAITING_SHARE_MAX
         && average_wait_ns > WAITING_SHARE_MAX * report.latency.average
     {
@@ -124,7 +125,7 @@ mod tests {
                 threads,
                 ..BenchmarkReport::default()
             };
-            let warnings = warnings(&report, &LoadMeasurements::new());
+            let warnings = warnings(&report, ClientWaits::default());
             assert_eq!(warnings.iter().filter(|it| it.contains("--threads")).count(), expected);
         }
     }

@@ -44,6 +44,12 @@ impl Sweep {
         if !common.fail_if.is_empty() {
             return Err("--fail-if judges one run: use --rate instead of --sweep".into());
         }
+        if common.rounds.compares()
+            || common.rounds.rounds.is_some()
+            || common.page.histogram_log.is_some()
+        {
+            return Err("--rounds, --baseline, --against and --histogram-log need one rate: use --rate instead of --sweep".into());
+        }
         if !common.sweep.is_sorted() {
             return Err("--sweep: list the rates in ascending order".into());
         }
@@ -174,9 +180,14 @@ mod tests {
 
     #[test]
     fn flags_that_a_sweep_would_ignore_are_refused() {
-        for line in
-            ["put --rate=5", "fairness", "put --sample", "put --report-compare=a", "put --sweep=30"]
-        {
+        for line in [
+            "put --rate=5",
+            "fairness",
+            "put --sample",
+            "put --report-compare=a",
+            "put --sweep=30",
+            "put --rounds=2",
+        ] {
             assert!(Sweep::prepare(&parse(&format!("{line} --sweep=10,20"))).is_err(), "{line}");
         }
     }

@@ -5,6 +5,7 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use urd_tools::flags::duration;
+use urd_tools::ratio::Verdict;
 use urd_tools::report::{BenchmarkReport, Latency};
 
 const FORMS: &str = "write a condition such as 'p99>5ms', 'throughput<1000', 'errors>10' or \
@@ -22,6 +23,8 @@ enum Condition {
     ThroughputBelow(f64),
     ErrorsAbove(f64),
     ErrorPercentAbove(f64),
+    /// A comparison could not decide.
+    TooNoisy,
 }
 
 impl FromStr for Threshold {
@@ -42,6 +45,7 @@ impl FromStr for Threshold {
                 let bound = duration(bound).map_err(|_| FORMS)?;
                 Condition::LatencyAbove(latency_figure(name)?, bound)
             }
+            _ if text == "too-noisy" => Condition::TooNoisy,
             _ => return Err(FORMS.into()),
         };
         Ok(Self { text, condition })
@@ -84,6 +88,10 @@ impl Threshold {
         matches!(self.condition, Condition::ErrorsAbove(_) | Condition::ErrorPercentAbove(_))
     }
 
+    pub(crate) fn needs_comparison(&self) -> bool {
+        matches!(self.condition, Condition::TooNoisy)
+    }
+
     /// Describes how the run has missed the threshold, if it has.
     pub(crate) fn miss(&self, report: &BenchmarkReport) -> Option<String> {
         let BenchmarkReport { requests, errors, requests_per_second, .. } = *report;
@@ -102,6 +110,8 @@ impl Threshold {
                 let percent = 100.0 * errors as f64 / (requests + errors).max(1) as f64;
                 (percent > bound).then(|| format!("{percent:.3}%"))
             }
+            Condition::TooNoisy => (report.comparison.as_ref()?.verdict == Verdict::TooNoisy)
+                .then(|| "too much noise for a verdict".to_owned()),
         }?;
         Some(format!("--fail-if '{}': the run had {measured}", self.text))
     }

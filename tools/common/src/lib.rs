@@ -1,6 +1,6 @@
 //! Code that the programs in `tools` and `benches` share: command lines, endpoints, TLS and logins
 //! as etcdctl has them, a lean gRPC client, HTTP/1.1 requests, members as child processes and their
-//! status, networks and disks with faults, and the load generator's report.
+//! status, networks and disks with faults, and the load generator's report with its statistics.
 //!
 //! # What it may know
 //!
@@ -26,8 +26,10 @@ pub mod output;
 pub mod ports;
 pub mod process;
 pub mod progress;
+pub mod ratio;
 pub mod report;
 pub mod server;
+pub mod statistics;
 pub mod target;
 pub mod tls;
 pub mod usage;

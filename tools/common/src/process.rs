@@ -125,8 +125,6 @@ pub struct Stat {
     pub state: char,
     pub parent: i32,
     pub group: i32,
-    /// User and system time of all threads, in clock ticks.
-    pub cpu_ticks: u64,
     /// Clock ticks from the machine's start to the process's.
     pub start_ticks: u64,
 }
@@ -148,19 +146,9 @@ impl Stat {
             state: field(3)?.chars().next()?,
             parent: field(4)?.parse().ok()?,
             group: field(5)?.parse().ok()?,
-            // `utime` and `stime`.
-            cpu_ticks: field(14)?.parse::<u64>().ok()? + field(15)?.parse::<u64>().ok()?,
             start_ticks: field(22)?.parse().ok()?,
         })
     }
-}
-
-/// User and system time of all threads of a process.
-pub fn cpu_time(pid: Pid) -> io::Result<Duration> {
-    let stat = Stat::of(pid.as_raw_nonzero().get());
-    let stat = stat.ok_or_else(|| io::Error::other(format!("/proc/{pid}/stat is unreadable")))?;
-    let ticks_per_second = rustix::param::clock_ticks_per_second() as f64;
-    Ok(Duration::from_secs_f64(stat.cpu_ticks as f64 / ticks_per_second))
 }
 
 /// A number from a file in `/proc/PID` that has lines such as `VmHWM: 123 kB`. `name` includes the
@@ -212,7 +200,6 @@ mod tests {
     #[test]
     fn own_figures_are_readable() {
         let pid = rustix::process::getpid();
-        cpu_time(pid).unwrap();
         assert!(peak_resident_bytes(pid).unwrap() > 4096);
         assert!(anonymous_bytes(pid).unwrap() > 4096);
     }
@@ -220,7 +207,7 @@ mod tests {
     #[test]
     fn program_names_may_look_like_fields() {
         let stat = "7 (a) b) 1) T 1 7 7 0 -1 4194304 100 0 0 0 31 11 5 5 20 0 1 0 4242 1000 100";
-        let expected = Stat { state: 'T', parent: 1, group: 7, cpu_ticks: 42, start_ticks: 4242 };
+        let expected = Stat { state: 'T', parent: 1, group: 7, start_ticks: 4242 };
         assert_eq!(Stat::parse(stat), Some(expected));
         assert_eq!(Stat::parse("7 (a) S 1"), None);
     }

@@ -7,6 +7,8 @@ use hdrhistogram::Histogram;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
+use crate::ratio::{Ratio, Verdict};
+
 /// Lowest recorded latency. Shorter ones are recorded as this.
 const LATENCY_NS_MIN: u64 = 100;
 /// Highest recorded latency, an hour. Longer ones are recorded as this.
@@ -74,6 +76,42 @@ pub struct BenchmarkReport {
     /// Further counts of a workload by name, such as conflicts or received events.
     #[serde(default)]
     pub counters: BTreeMap<String, u64>,
+    /// The flags that define the workload and differ from their defaults. Only runs with equal
+    /// settings are compared.
+    #[serde(default)]
+    pub settings: BTreeMap<String, String>,
+    /// The figures of each round. All other fields cover the rounds together.
+    #[serde(default)]
+    pub rounds: Vec<RoundReport>,
+    /// `None` without `--baseline` and `--against`.
+    #[serde(default)]
+    pub comparison: Option<ComparisonReport>,
+}
+
+/// The figures that comparisons judge, by name: `throughput`, and latencies in nanoseconds such as
+/// `p99` or `event p50`.
+pub type RoundReport = BTreeMap<String, f64>;
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct ComparisonReport {
+    /// The file of `--baseline`, or the endpoints of `--against`.
+    pub base: String,
+    /// A fraction, such as 0.1.
+    pub tolerance: f64,
+    pub verdict: Verdict,
+    pub metrics: Vec<ComparedMetric>,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct ComparedMetric {
+    pub name: String,
+    /// The median of the base's rounds.
+    pub base: f64,
+    /// The median of this run's rounds.
+    pub value: f64,
+    /// This run to the base.
+    pub ratio: Ratio,
+    pub verdict: Verdict,
 }
 
 /// The errors that a benchmark run with `--survive-failover` tolerated, and its longest outage.
@@ -176,6 +214,12 @@ impl BenchmarkReport {
         let is_complete = self.unanswered + self.never_sent == 0;
         (self.rate > 0)
             .then_some(is_complete && self.requests_per_second >= 0.95 * self.rate as f64)
+    }
+
+    /// Whether all errors are error responses. Others are a run that ended early, a lost event or a
+    /// wrong result, which no threshold excuses.
+    pub fn has_only_failed_requests(&self) -> bool {
+        self.errors <= self.failed
     }
 
     pub fn latency_histogram(&self) -> Histogram<u64> {

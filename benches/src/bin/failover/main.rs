@@ -22,8 +22,8 @@ use clap::{Parser, ValueEnum};
 use urd_benches::cargo;
 use urd_benches::cluster::Program;
 use urd_benches::prober::Pacing;
-use urd_benches::statistics::Sample;
 use urd_benches::table::Table;
+use urd_tools::statistics::Sample;
 
 use self::fault::Fault;
 use self::round::{FAULT_MAX, Pauses, RoundSetup};

@@ -4,6 +4,7 @@
 #[macro_use]
 extern crate urd_tools;
 
+mod headlines;
 mod operations;
 mod reads;
 mod requests;
@@ -12,18 +13,19 @@ mod setup;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::process::ExitCode;
-use std::{fs, io};
+use std::time::Duration;
+use std::{env, fs, io};
 
 use clap::Parser;
 use clap::builder::PossibleValuesParser;
-use urd_benches::table::Table;
+use urd_benches::cluster::Program;
 use urd_benches::{cargo, page};
 
 use self::setup::FiguresSetup;
 
 /// Measures the tables of docs/reference/performance.md and of the README, and writes them there.
 ///
-/// It takes about an hour, and needs root for faults and cgroups. Nothing else should run on the
+/// It takes about four hours, and needs root for faults and cgroups. Nothing else should run on the
 /// machine meanwhile.
 #[derive(Debug, Parser)]
 #[command(name = "figures")]
@@ -37,25 +39,38 @@ struct Cli {
     /// Directory for data, on the file system to measure
     #[arg(long)]
     data_root: Option<PathBuf>,
+    /// Directory in memory, for the tail latencies without a disk
+    #[arg(long, default_value = "/dev/shm")]
+    memory_root: PathBuf,
+    /// Rounds of each measurement. It gets two more if noise dominates a figure
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(3..=100))]
+    rounds: u32,
+    /// Seconds of each load of puts or gets
+    #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..=3600))]
+    seconds: u64,
+    /// Also write the tables of --only into the pages
+    #[arg(long, requires = "only")]
+    write: bool,
     /// Print only these tables, and change no page
-    #[arg(long, value_delimiter = ',', value_parser = PossibleValuesParser::new(TABLES.map(|it| it.0)))]
+    #[arg(long, value_delimiter = ',', value_parser = PossibleValuesParser::new(table_names()))]
     only: Vec<String>,
 }
 
 type Measure = fn(&FiguresSetup) -> io::Result<String>;
 
-/// The one figure that is a file of its own.
+const PAGE: &str = "docs/reference/performance.md";
+/// The one table that also has a chart.
 const CURVE: &str = "curve";
 
 /// The tables of the page, by the names in their markers.
 const TABLES: [(&str, Measure); 17] = [
     ("machine", FiguresSetup::describe),
     ("first-command", requests::first_command),
-    (CURVE, requests::curve),
     ("one-member", requests::one_member),
     ("three-members", requests::three_members),
     ("tls", requests::tls),
     ("gateway", requests::gateway),
+    ("operations", operations::costs),
     ("lasting", operations::lasting),
     ("memory", operations::beyond_memory),
     ("faults", operations::faults),
@@ -78,19 +93,29 @@ fn main() -> ExitCode {
     }
 }
 
+fn table_names() -> impl Iterator<Item = &'static str> {
+    TABLES.iter().map(|(name, _)| *name).chain([CURVE])
+}
+
 fn run(cli: &Cli) -> io::Result<()> {
     if cli.only.is_empty() && !rustix::process::geteuid().is_root() {
         return Err(io::Error::other("faults and cgroups need root; --only prints other tables"));
     }
-    let root = cli.data_root.clone().unwrap_or_else(|| cargo::target_directory().join("figures"));
-    let setup = FiguresSetup::new(&cli.etcd, cli.clientv3.clone(), root)?;
+    let setup = setup(cli)?;
     let mut tables = BTreeMap::new();
+    let mut chart = None;
     let mut failures = Vec::new();
-    for (name, measure) in TABLES {
-        if !cli.only.is_empty() && !cli.only.iter().any(|only| only == name) {
-            continue;
-        }
-        match measure(&setup) {
+    for name in
+        table_names().filter(|name| cli.only.is_empty() || cli.only.iter().any(|it| it == name))
+    {
+        let measured = match TABLES.iter().find(|table| table.0 == name) {
+            Some((_, measure)) => measure(&setup),
+            None => requests::curve(&setup).map(|(table, svg)| {
+                chart = Some(svg);
+                table
+            }),
+        };
+        match measured {
             Ok(table) => {
                 println!("<!-- figures: {name} -->\n{table}");
                 tables.insert(name, table);
@@ -107,44 +132,30 @@ fn run(cli: &Cli) -> io::Result<()> {
             "these tables failed, so no page is changed: {failed}"
         )));
     }
-    if !cli.only.is_empty() {
+    if !cli.only.is_empty() && !cli.write {
         return Ok(());
     }
-    let curve = tables.remove(CURVE).expect("invariant: all figures are measured");
-    fs::write(cargo::repository().join("docs/latency.svg"), curve)?;
-    write("docs/reference/performance.md", &tables)?;
-    let headlines = headlines(&setup.etcd.name, &tables)?;
+    chart.map_or(Ok(()), |svg| fs::write(cargo::repository().join("docs/latency.svg"), svg))?;
+    write(PAGE, &tables)?;
+    let page = fs::read_to_string(cargo::repository().join(PAGE))?;
+    let headlines = headlines::table(&setup.etcd.name, &page)?;
     write("README.md", &BTreeMap::from([("headlines", headlines)]))
 }
 
-/// The table of the README, whose cells come from `tables`.
-fn headlines(etcd: &str, tables: &BTreeMap<&str, String>) -> io::Result<String> {
-    let cell = |table: &str, row: &str, column: &str| {
-        let missing = || io::Error::other(format!("the table {table} has no {column} for {row}"));
-        page::cell(&tables[table], row, column).ok_or_else(missing)
-    };
-    let rate = |label: &str, table, load| -> io::Result<[String; 3]> {
-        Ok([label, cell(table, load, etcd)?, cell(table, load, "Urd")?].map(String::from))
-    };
-    let pause = |program: &str| -> io::Result<String> {
-        let pauses = cell("faults", "the leader is killed", &format!("{program}: puts"))?;
-        let median = pauses.split(' ').next().unwrap_or_default();
-        Ok(format!("{median} ms"))
-    };
-    let mut table = Table::new(["", etcd, "Urd"]);
-    table.row(rate(
-        "at best: small puts per second, from 1000 clients on 100 connections to one member",
-        "one-member",
-        "put, 100 connections, 1000 clients",
-    )?);
-    table.row(rate(
-        "as usual: Kubernetes' calls per second, with objects of 2 KB, from 100 clients to three members",
-        "three-members",
-        "Kubernetes, objects of 2 KB, 100 clients",
-    )?);
-    let label = "after a crash: writes stop when the leader of three members is killed";
-    table.row([label.into(), pause(etcd)?, pause("Urd")?]);
-    Ok(table.to_string())
+fn setup(cli: &Cli) -> io::Result<FiguresSetup> {
+    let root = cli.data_root.clone().unwrap_or_else(|| cargo::target_directory().join("figures"));
+    fs::create_dir_all(&root)?;
+    let built = env::current_exe()?.with_file_name("");
+    Ok(FiguresSetup {
+        etcd: cargo::etcd(&cli.etcd)?,
+        urd: Program::new("Urd", built.join("urd")),
+        clientv3: cli.clientv3.clone(),
+        root,
+        memory_root: cli.memory_root.clone(),
+        rounds: cli.rounds,
+        load_time: Duration::from_secs(cli.seconds),
+        built,
+    })
 }
 
 fn write(name: &str, tables: &BTreeMap<&str, String>) -> io::Result<()> {

@@ -6,9 +6,10 @@ use std::time::Instant;
 use std::{fs, io, slice, thread};
 
 use urd_benches::cluster::Program;
+use urd_benches::operations::{Operations, Subject};
 use urd_benches::page::first_table;
 
-use crate::setup::{FiguresSetup, columns, milliseconds, output};
+use crate::setup::{FiguresSetup, milliseconds, output};
 
 const MEMORY_LIMIT_BYTES: u64 = 560_000_000;
 /// A million values of 1,000 bytes.
@@ -17,6 +18,13 @@ const GIGABYTE_FILL: &str = "--conns=4 --clients=16 txn-put --txn-ops=50 --total
 /// The load during a snapshot or a repair.
 const STEADY_PUTS: &str =
     "--conns=4 --clients=64 put --rate=1000 --key-size=16 --val-size=256 --key-space-size=1000";
+
+pub fn costs(setup: &FiguresSetup) -> io::Result<String> {
+    let subjects = [Subject::etcd(setup.etcd.clone())?, Subject::urd(setup.urd.clone())?];
+    let benchmark = &setup.program("benchmark");
+    let operations = Operations { subjects, benchmark, repetition: setup.repetition(), divisor: 1 };
+    Ok(operations.measure("")?.table().to_string())
+}
 
 pub fn lasting(setup: &FiguresSetup) -> io::Result<String> {
     let mut sustain = tool(setup, "sustain");
@@ -57,7 +65,7 @@ pub fn beyond_memory(setup: &FiguresSetup) -> io::Result<String> {
         limited("560 MB, on epoll", "--io=epoll"),
     ];
     let keys = "--key-size=32 --val-size=64 --key-space-size=10000000";
-    columns(&programs, ["puts per second", "p50, ms", "p99, ms"], |program| {
+    setup.columns(&programs, ["puts per second", "p50, ms", "p99, ms"], |program| {
         let server = setup.start(program, 1)?;
         let fill = format!("--conns=4 --clients=32 txn-put {keys} --txn-ops=100 --total=100000");
         setup.load(&server, &fill)?;
@@ -106,7 +114,7 @@ impl Drop for MemoryGroup {
 pub fn snapshots(setup: &FiguresSetup) -> io::Result<String> {
     let labels =
         ["`snapshot save`, s", "p99 of the puts in its first 3 s, ms", "`snapshot restore`, s"];
-    columns(slice::from_ref(&setup.urd), labels, |program| {
+    setup.columns(slice::from_ref(&setup.urd), labels, |program| {
         let server = setup.start(program, 1)?;
         setup.load(&server, GIGABYTE_FILL)?;
         let directory = setup.scratch()?;
@@ -134,7 +142,7 @@ fn seconds(command: &mut Command) -> io::Result<f64> {
 pub fn repair(setup: &FiguresSetup) -> io::Result<String> {
     let labels =
         ["from its start until it has caught up, s", "p99 of the puts in the first 30 s, ms"];
-    columns(slice::from_ref(&setup.urd), labels, |program| {
+    setup.columns(slice::from_ref(&setup.urd), labels, |program| {
         let mut cluster = setup.start(program, 3)?;
         setup.load(&cluster, GIGABYTE_FILL)?;
         let leader = cluster.leader()?;

@@ -7,7 +7,7 @@ use urd_benches::cluster::Cluster;
 use urd_tools::process::proc_number;
 use urd_tools::report::BenchmarkReport;
 
-use crate::setup::{FiguresSetup, MEGABYTE, columns, counter, kind, milliseconds};
+use crate::setup::{FiguresSetup, MEGABYTE, counter, kind, milliseconds};
 
 /// etcd uses gigabytes of memory for the lists. When it exits, a virtual machine may return them to
 /// its host, which stalls the disk repeatedly for about 20 s.
@@ -22,7 +22,7 @@ pub fn fairness(setup: &FiguresSetup) -> io::Result<String> {
         "listed, MB",
         "memory of the server, MB",
     ];
-    columns(&setup.both(), labels, |program| {
+    setup.columns(&setup.both(), labels, |program| {
         thread::sleep(SETTLING_TIME);
         let server = setup.start(program, 1)?;
         let report = setup.load(&server, &format!("fairness --server-pid={}", pid(&server)?))?;
@@ -47,7 +47,7 @@ pub fn watches(setup: &FiguresSetup) -> io::Result<String> {
         "CPU for an event, us",
     ];
     let line = "--conns=20 watch --streams=100 --watch-per-stream=100 --watched-key-total=1 --put-rate=100 --put-total=1000";
-    columns(&setup.both(), labels, |program| {
+    setup.columns(&setup.both(), labels, |program| {
         let (report, cpu) = setup.load_with_cpu(&setup.start(program, 1)?, line)?;
         let events = kind(&report, "event")?;
         Ok([
@@ -66,7 +66,7 @@ pub fn watchers(setup: &FiguresSetup) -> io::Result<String> {
         "from a put's response to its events, p50, ms",
         "from a put's response to its events, p99, ms",
     ];
-    columns(std::slice::from_ref(&setup.urd), labels, |program| {
+    setup.columns(std::slice::from_ref(&setup.urd), labels, |program| {
         let watch = |line: &str| {
             let server = setup.start(program, 1)?;
             let pid = pid(&server)?;
@@ -100,7 +100,7 @@ pub fn objects(setup: &FiguresSetup) -> io::Result<String> {
                    --get-weight=0 --list-weight=0 --event-weight=0";
     let list = "range /registry/benchmark/pods/ /registry/benchmark/pods0 --total=60";
     let plain = setup.urd_with("Urd without compression", "--compress-values=false");
-    columns(&[setup.etcd.clone(), plain, setup.urd.clone()], labels, |program| {
+    setup.columns(&[setup.etcd.clone(), plain, setup.urd.clone()], labels, |program| {
         let server = setup.start(program, 1)?;
         setup.load(&server, &format!("{updates} --total=100"))?;
         let (pages, cpu) =
@@ -108,8 +108,10 @@ pub fn objects(setup: &FiguresSetup) -> io::Result<String> {
         let stream = setup.load(&server, &format!("{list} --stream"))?;
         drop(server);
         let server = setup.start(program, 1)?;
+        let written = || server.each(|pid| proc_number(pid, "io", "write_bytes:"));
+        let written_before = written()?;
         let updated = setup.load(&server, &format!("{updates} --total=50000"))?;
-        let written = server.each(|pid| proc_number(pid, "io", "write_bytes:"))?;
+        let written = written()? - written_before;
         Ok([
             received(&pages),
             cpu / 1e3 / pages.requests as f64,

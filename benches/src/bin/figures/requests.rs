@@ -2,25 +2,25 @@
 
 use std::io;
 use std::process::{Command, Stdio};
-use std::time::Duration;
 
 use urd_benches::cluster::{Program, Security};
-use urd_benches::comparison::{Comparison, sample};
-use urd_benches::loads;
 use urd_benches::table::{Table, rounded};
 use urd_benches::trial::{LoadGenerator, Trial, server_flags};
 use urd_benches::workload::{Extent, Operation, VALUE_BYTES, Workload};
+use urd_benches::{floor, loads};
 use urd_tools::curve::{self, Curve, Point};
 use urd_tools::report::BenchmarkReport;
+use urd_tools::statistics::median;
 
-use crate::setup::{FiguresSetup, columns};
+use crate::setup::FiguresSetup;
 
-const TIME: Duration = Duration::from_secs(10);
-const ROUNDS: u32 = 2;
+const RATES: [u64; 10] = [500, 1000, 2000, 5000, 10_000, 20_000, 50_000, 100_000, 200_000, 500_000];
 
 type Metric = (&'static str, fn(&Trial) -> f64);
 
-const RATE: Metric = ("requests per second", |it| it.requests_per_second);
+pub const RATE_NAME: &str = "requests per second";
+
+const RATE: Metric = (RATE_NAME, |it| it.requests_per_second);
 const P50: Metric = ("p50, ms", |it| it.p50_us / 1e3);
 const P99: Metric = ("p99, ms", |it| it.p99_us / 1e3);
 const P99_9: Metric = ("p99.9, ms", |it| it.p99_9_us / 1e3);
@@ -47,7 +47,7 @@ pub fn tls(setup: &FiguresSetup) -> io::Result<String> {
 
 pub fn gateway(setup: &FiguresSetup) -> io::Result<String> {
     let labels = ["puts per second", "CPU for a put, us", "gets per second", "CPU for a get, us"];
-    columns(&setup.both(), labels, |program| {
+    setup.columns(&setup.both(), labels, |program| {
         let server = setup.start(program, 1)?;
         let measure = |call| -> io::Result<[f64; 2]> {
             let line = format!(
@@ -65,30 +65,71 @@ pub fn gateway(setup: &FiguresSetup) -> io::Result<String> {
 /// The command with which most evaluations begin.
 pub fn first_command(setup: &FiguresSetup) -> io::Result<String> {
     let line = "--target-leader --conns=1 --clients=1 put --key-size=8 --sequential-keys --total=10000 --val-size=256";
-    columns(
+    setup.columns(
         &setup.both(),
-        ["puts per second", "p50, ms", "p99, ms", "CPU per put, us"],
+        [
+            "puts per second",
+            "p50, ms",
+            "p99, ms",
+            "p99 with the data in memory, ms",
+            "CPU per put, us",
+        ],
         |program| {
             let (report, cpu) = setup.load_with_cpu(&setup.start(program, 3)?, line)?;
             let [p50, p99, _] = Point::of(&report).latencies_ms;
-            Ok([report.requests_per_second, p50, p99, cpu / report.requests as f64])
+            let in_memory = setup.load(&setup.start_in(&setup.memory_root, program, 3)?, line)?;
+            let p99_in_memory = Point::of(&in_memory).latencies_ms[1];
+            Ok([report.requests_per_second, p50, p99, p99_in_memory, cpu / report.requests as f64])
         },
     )
 }
 
-/// The latency of puts to three members against their rate, as an SVG.
-pub fn curve(setup: &FiguresSetup) -> io::Result<String> {
-    let line = "--target-leader --conns=100 --clients=1000 put --key-space-size=100000 --val-size=256 --output=json \
-                --sweep=500,1000,2000,5000,10000,20000,50000,100000,200000,500000";
-    let sweep = |program: &Program| -> io::Result<Curve> {
-        let cluster = setup.start(program, 3)?;
+/// The latency of puts to three members against their rate, with the data in memory. Returns a table
+/// of p99, and a chart of the medians as an SVG.
+pub fn curve(setup: &FiguresSetup) -> io::Result<(String, String)> {
+    const FIGURES_PER_RATE: usize = 4;
+    let line = "--target-leader --conns=100 --clients=1000 put --key-space-size=100000 --val-size=256 --output=json --warm-up=1s";
+    let programs = setup.both();
+    let measured = setup.repetition().run(&programs, |program| {
+        let cluster = setup.start_in(&setup.memory_root, program, 3)?;
         let mut benchmark = Command::new(setup.program("benchmark"));
         benchmark.args(server_flags(&cluster)).args(line.split(' ')).stderr(Stdio::inherit());
+        benchmark.arg(format!("--sweep={}", RATES.map(|rate| rate.to_string()).join(",")));
+        benchmark.arg(format!("--duration={}ms", setup.load_time.as_millis() / 2));
         // An overloaded etcd refuses some requests, so the exit code does not count.
         let reports: Vec<BenchmarkReport> = serde_json::from_slice(&benchmark.output()?.stdout)?;
-        Ok(Curve { name: program.name.clone(), points: reports.iter().map(Point::of).collect() })
+        let figures = reports.iter().map(Point::of).flat_map(|point| {
+            let [p50, p99, p99_9] = point.latencies_ms;
+            [point.requests_per_second, p50, p99, p99_9]
+        });
+        Ok(figures
+            .chain(std::iter::repeat(f64::NAN))
+            .take(RATES.len() * FIGURES_PER_RATE)
+            .collect())
+    })?;
+    let mut table =
+        Table::new(["puts per second: p99, ms", &programs[0].name, &programs[1].name, "noise"]);
+    for (nth, rate) in RATES.into_iter().enumerate() {
+        let cells = measured.cells(nth * FIGURES_PER_RATE + 2);
+        if cells.iter().any(|cell| !cell.is_empty()) {
+            table.row([vec![rounded(rate as f64)], cells, vec![measured.noise_cell()]].concat());
+        }
+    }
+    let curve = |program: usize| {
+        let point = |nth: usize| {
+            let median =
+                |figure| Some(measured.sample(program, nth * FIGURES_PER_RATE + figure)?.median);
+            Some(Point {
+                requests_per_second: median(0)?,
+                latencies_ms: [median(1)?, median(2)?, median(3)?],
+            })
+        };
+        Curve {
+            name: programs[program].name.clone(),
+            points: (0..RATES.len()).map_while(point).collect(),
+        }
     };
-    Ok(curve::svg(&[sweep(&setup.urd)?, sweep(&setup.etcd)?]))
+    Ok((table.to_string(), curve::svg(&[curve(1), curve(0)])))
 }
 
 fn with_epoll(setup: &FiguresSetup) -> [Program; 3] {
@@ -116,8 +157,6 @@ fn table(
     security: Security,
 ) -> io::Result<String> {
     let generator = &LoadGenerator(setup.program("benchmark"));
-    let comparison =
-        Comparison { programs, generator, root: &setup.root, rounds: ROUNDS, members, security };
     let has_floor = workloads.iter().any(Workload::has_floor);
     let mut heading = vec!["load", ""];
     heading.extend(programs.iter().map(|program| program.name.as_str()));
@@ -125,22 +164,50 @@ fn table(
     if has_floor {
         heading.push("bare");
     }
+    heading.push("noise");
     let mut table = Table::new(heading).with_text_columns(2);
     for workload in workloads {
-        let trials = comparison.run(&Workload { extent: Extent::Lasting(TIME), ..*workload })?;
-        let mut load = workload.name;
-        for &(name, metric) in metrics(workload) {
-            let median = |trials: &[Trial]| sample(trials, metric).map_or(0.0, |it| it.median);
-            let figures: Vec<f64> = trials.programs.iter().map(|trials| median(trials)).collect();
-            let mut row = vec![std::mem::take(&mut load).to_owned(), name.to_owned()];
-            row.extend(figures.iter().copied().map(rounded));
-            row.push(rounded(figures[figures.len() - 1] / figures[0]));
-            if has_floor {
-                let bare = median(&trials.bare);
-                row.push(if bare > 0.0 { rounded(bare) } else { String::new() });
+        let workload = &Workload { extent: Extent::Lasting(setup.load_time), ..*workload };
+        let on_disk = metrics(workload);
+        let tails: Vec<Metric> = on_disk.iter().copied().filter(is_tail).collect();
+        let measured = setup.repetition().run(programs, |program| {
+            let mut figures = Vec::new();
+            for (root, metrics) in [(&setup.root, on_disk), (&setup.memory_root, &tails)] {
+                if !metrics.is_empty() {
+                    let trial = generator.trial(program, workload, root, members, security)?;
+                    figures.extend(metrics.iter().map(|(_, figure)| figure(&trial)));
+                }
             }
+            eprintln!("{}, {}: {figures:.2?}", workload.name, program.name);
+            Ok(figures)
+        })?;
+        let bare_rounds = if workload.has_floor() { setup.rounds } else { 0 };
+        let bare = (0..bare_rounds).map(|_| floor::measure(&setup.root, members, workload));
+        let bare = bare.collect::<io::Result<Vec<Trial>>>()?;
+        let mut load = workload.name;
+        for (nth, metric @ (name, figure)) in on_disk.iter().chain(&tails).enumerate() {
+            let is_in_memory = nth >= on_disk.len();
+            let (name, noise) = match (is_tail(metric), is_in_memory) {
+                (false, _) => ((*name).to_owned(), measured.noise_cell()),
+                (true, false) => (format!("{name}, on disk"), measured.noise_cell_with_disk()),
+                (true, true) => (format!("{name}, in memory"), measured.noise_cell()),
+            };
+            let mut row = vec![std::mem::take(&mut load).to_owned(), name];
+            row.extend(measured.cells(nth));
+            row.push(measured.ratio_cell(nth));
+            if has_floor {
+                let bare = median(&bare.iter().map(figure).collect::<Vec<_>>());
+                row.push(
+                    bare.filter(|it| *it > 0.0 && !is_in_memory).map(rounded).unwrap_or_default(),
+                );
+            }
+            row.push(noise);
             table.row(row);
         }
     }
     Ok(table.to_string())
+}
+
+fn is_tail((name, _): &Metric) -> bool {
+    [P99.0, P99_9.0].contains(name)
 }

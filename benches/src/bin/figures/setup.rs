@@ -3,11 +3,12 @@
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
-use std::{env, fs, io, thread};
+use std::{fs, io, thread};
 
 use urd_benches::cargo;
 use urd_benches::cluster::{Cluster, Program, Security};
-use urd_benches::table::{Table, rounded};
+use urd_benches::repetition::Repetition;
+use urd_benches::table::Table;
 use urd_benches::trial::{QUOTA, generate, server_flags};
 use urd_tools::report::{BenchmarkReport, RequestKindReport};
 
@@ -20,18 +21,16 @@ pub struct FiguresSetup {
     pub clientv3: Option<PathBuf>,
     /// The directory for data.
     pub root: PathBuf,
+    /// One in memory, where no disk adds its stalls to the tail latencies.
+    pub memory_root: PathBuf,
+    pub rounds: u32,
+    /// The duration of each load of puts or gets.
+    pub load_time: Duration,
     /// The directory of this binary, which has the other binaries of its build.
-    built: PathBuf,
+    pub built: PathBuf,
 }
 
 impl FiguresSetup {
-    pub fn new(etcd: &Path, clientv3: Option<PathBuf>, root: PathBuf) -> io::Result<FiguresSetup> {
-        let built = env::current_exe()?.with_file_name("");
-        fs::create_dir_all(&root)?;
-        let urd = Program::new("Urd", built.join("urd"));
-        Ok(FiguresSetup { etcd: cargo::etcd(etcd)?, urd, clientv3, root, built })
-    }
-
     /// The path of another binary of this build.
     pub fn program(&self, name: &str) -> PathBuf {
         self.built.join(name)
@@ -46,8 +45,42 @@ impl FiguresSetup {
         [self.etcd.clone(), self.urd.clone()]
     }
 
+    /// Starts a cluster with its data on the disk, and warms it up.
     pub fn start(&self, program: &Program, members: usize) -> io::Result<Cluster> {
-        Cluster::start(program, &self.root, members, &[QUOTA], Security::Plain)
+        self.start_in(&self.root, program, members)
+    }
+
+    pub fn start_in(&self, root: &Path, program: &Program, members: usize) -> io::Result<Cluster> {
+        let cluster = Cluster::start(program, root, members, &[QUOTA], Security::Plain)?;
+        for workload in ["put --val-size=256", "range"] {
+            self.load(
+                &cluster,
+                &format!("--conns=3 --clients=30 {workload} --key-space-size=100 --total=5000"),
+            )?;
+        }
+        Ok(cluster)
+    }
+
+    pub fn repetition(&self) -> Repetition<'_> {
+        Repetition { rounds: self.rounds, root: &self.root }
+    }
+
+    /// A table with a column for each program. `measure` returns a figure for each of `labels`.
+    pub fn columns<const N: usize>(
+        &self,
+        programs: &[Program],
+        labels: [&str; N],
+        mut measure: impl FnMut(&Program) -> io::Result<[f64; N]>,
+    ) -> io::Result<String> {
+        let measured =
+            self.repetition().run(programs, |program| measure(program).map(Vec::from))?;
+        let names = programs.iter().map(|program| program.name.as_str());
+        let mut table = Table::new([""].into_iter().chain(names).chain(["noise"]));
+        for (row, label) in labels.into_iter().enumerate() {
+            let cells = [label.into()].into_iter().chain(measured.cells(row));
+            table.row(cells.chain([measured.noise_cell_with_disk()]).collect::<Vec<_>>());
+        }
+        Ok(table.to_string())
     }
 
     /// Runs `benchmark` with the words of `line`.
@@ -102,22 +135,6 @@ impl FiguresSetup {
     pub fn scratch(&self) -> io::Result<tempfile::TempDir> {
         tempfile::tempdir_in(&self.root)
     }
-}
-
-/// A table with a column for each program. `measure` returns a figure for each of `labels`.
-pub fn columns<const N: usize>(
-    programs: &[Program],
-    labels: [&str; N],
-    mut measure: impl FnMut(&Program) -> io::Result<[f64; N]>,
-) -> io::Result<String> {
-    let columns = programs.iter().map(&mut measure).collect::<io::Result<Vec<_>>>()?;
-    let names = programs.iter().map(|program| program.name.as_str());
-    let mut table = Table::new([""].into_iter().chain(names));
-    for (row, label) in labels.into_iter().enumerate() {
-        let figures = columns.iter().map(|column| rounded(column[row]));
-        table.row([label.into()].into_iter().chain(figures).collect::<Vec<_>>());
-    }
-    Ok(table.to_string())
 }
 
 /// Runs `command` to its end, and returns its standard output. Fails if it does not succeed.

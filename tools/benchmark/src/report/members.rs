@@ -60,12 +60,13 @@ impl UsageSampler {
     /// failed to get it.
     pub(crate) fn start(
         common: &CommonArgs,
+        endpoint_flags: &[String],
         endpoints: &[Endpoint],
     ) -> Result<UsageSampler, String> {
         let tls = common.tls(HTTP_1)?;
         let (ready, all_ready) = mpsc::channel::<()>();
         let mut sampler = UsageSampler { stop_senders: Vec::new(), threads: Vec::new() };
-        for (endpoint_flag, endpoint) in common.endpoints.iter().zip(endpoints) {
+        for (endpoint_flag, endpoint) in endpoint_flags.iter().zip(endpoints) {
             let (stop, stopped) = mpsc::channel();
             let url = metrics_url(endpoint_flag, &endpoint.authority);
             let tls = tls.clone();

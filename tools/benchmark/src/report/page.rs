@@ -4,15 +4,19 @@ use super::axis::{Axis, HorizontalAxis};
 use super::document::{
     self, Curve, JSON_CLOSING_TAG, JSON_OPENING_TAG, POINTS_PER_NINE, ReportedRun,
 };
+use super::header::{page_title, render_header};
 use super::plot::{Plot, Series, html_escaped};
-use super::unit::{Unit, format_duration, with_commas};
-use std::collections::BTreeSet;
+use super::unit::{Unit, with_commas};
+use urd_tools::report::BenchmarkReport;
 
 const STYLE: &str = include_str!("page.css");
 const SCRIPT: &str = include_str!("page.js");
 
-/// `runs` has the new run first, then the one from `--report-compare`, if any.
-pub(super) fn render_page(runs: &[&ReportedRun]) -> Result<String, String> {
+/// `runs` has the new run first, then the one from `--report-compare` or `--against`, if any.
+pub(super) fn render_page(
+    total: &BenchmarkReport,
+    runs: &[&ReportedRun],
+) -> Result<String, String> {
     let plots = [
         render_throughput(runs),
         render_percentiles_and_figures(runs),
@@ -28,72 +32,13 @@ pub(super) fn render_page(runs: &[&ReportedRun]) -> Result<String, String> {
          <title>{}</title>\n<style>\n{STYLE}</style>\n{}{}{}{}\
          <details id=\"values\"><summary>All values over time</summary></details>\n\
          {JSON_OPENING_TAG}{}{JSON_CLOSING_TAG}\n<script>\n{SCRIPT}</script>\n</html>\n",
-        html_escaped(&page_title(runs[0])),
-        render_header(runs),
+        html_escaped(&page_title(total)),
+        render_header(total, runs),
         plots.concat(),
         render_errors(runs),
         render_setup(runs),
         document::embedded_json(runs)?,
     ))
-}
-
-fn page_title(run: &ReportedRun) -> String {
-    match run.report.requests {
-        0 => format!("{}: no successful request", run.report.workload),
-        _ => format!("{}: {} requests per second", run.report.workload, format_request_rate(run)),
-    }
-}
-
-fn format_request_rate(run: &ReportedRun) -> String {
-    Unit::PerSecond.format_value(run.report.requests_per_second)
-}
-
-fn render_header(runs: &[&ReportedRun]) -> String {
-    let report = &runs[0].report;
-    let mut headline = match report.requests {
-        0 => "No successful request".to_owned(),
-        _ => format!("{} requests per second", format_request_rate(runs[0])),
-    };
-    if let Some(is_reached) = report.has_reached_rate() {
-        let verdict = if is_reached { "reached" } else { "not reached" };
-        headline += &format!(" ({} requested, {verdict})", with_commas(report.rate as f64));
-    }
-    let describe_run = |(nth, run): (usize, &&ReportedRun)| {
-        let report = &run.report;
-        let server_programs: BTreeSet<&str> = run
-            .members
-            .iter()
-            .map(|member| &*member.program)
-            .filter(|name| !name.is_empty())
-            .collect();
-        let server_programs = server_programs.into_iter().collect::<Vec<_>>().join(", ");
-        let mut parts = vec![
-            count_with_noun(report.conns as u64, "connection"),
-            count_with_noun(report.clients as u64, "client"),
-            format_duration(report.seconds),
-            run.setup.started.clone(),
-        ];
-        if !server_programs.is_empty() {
-            parts.insert(0, server_programs);
-        }
-        let name = match runs.len() {
-            1 => String::new(),
-            _ => format!("<strong class=\"run{nth}\">{}</strong> ", html_escaped(&run.name)),
-        };
-        let warning =
-            |text: &String| format!("<p><strong>Warning:</strong> {}.</p>\n", html_escaped(text));
-        let warnings: String = report.warnings.iter().map(warning).collect();
-        format!("<p>{name}{}</p>\n{warnings}", html_escaped(&parts.join(" · ")))
-    };
-    let descriptions: String = runs.iter().enumerate().map(describe_run).collect();
-    format!(
-        "<header>\n<p class=\"workload\">benchmark {}</p>\n<h1>{headline}</h1>\n{descriptions}</header>\n",
-        html_escaped(&report.workload)
-    )
-}
-
-fn count_with_noun(number: u64, noun: &str) -> String {
-    format!("{} {noun}{}", with_commas(number as f64), if number == 1 { "" } else { "s" })
 }
 
 /// The points of a line in a plot over time, from one value for each interval of `run`. Each point
@@ -554,9 +499,13 @@ mod tests {
         ReportedRun::new(name.into(), report, timeline, vec![member])
     }
 
+    fn page_of(runs: &[&ReportedRun]) -> String {
+        render_page(&runs[0].report, runs).unwrap()
+    }
+
     #[test]
     fn page_needs_nothing_else() {
-        let page = render_page(&[&run("a", 3)]).unwrap();
+        let page = page_of(&[&run("a", 3)]);
         for part in ["100 requests per second", "etcd 3.7.1", "Server CPU", "Throughput", "99.9 %"]
         {
             assert!(page.contains(part), "{part}: {page}");
@@ -572,7 +521,7 @@ mod tests {
     fn two_runs_have_their_ratio() {
         let first = run("urd", 3);
         let second = run("etcd", 6);
-        let page = render_page(&[&first, &second]).unwrap();
+        let page = page_of(&[&first, &second]);
         assert!(page.contains("<td>100</td><td>100</td><td>1.00 ×</td>"), "{page}");
         assert!(page.contains("Latency of urd") && page.contains("Latency of etcd"));
         assert_eq!(
@@ -584,9 +533,9 @@ mod tests {
 
     #[test]
     fn runs_of_any_length_have_a_small_page() {
-        assert!(render_page(&[&run("hour", 3600)]).unwrap().len() < 1_000_000);
+        assert!(page_of(&[&run("hour", 3600)]).len() < 1_000_000);
         let nothing = ReportedRun { name: "nothing".into(), ..ReportedRun::default() };
-        let page = render_page(&[&nothing]).unwrap();
+        let page = page_of(&[&nothing]);
         assert!(page.contains("No successful request") && !page.contains("NaN"), "{page}");
     }
 }

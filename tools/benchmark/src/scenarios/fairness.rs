@@ -6,12 +6,13 @@
 //! own, which drops the bytes as they arrive.
 
 use super::messages::{put, put_op};
+use super::preparation::apply_all;
 use super::thread::{Method, ScenarioThread};
 use super::{Scenario, ScenarioFuture};
 use crate::args::{Consistency, LoadLimits};
 use crate::generate::random_letters;
 use crate::schedule::ScheduledRequest;
-use crate::start::{executor, try_join};
+use crate::start::executor;
 use bytes::Bytes;
 use clap::Args;
 use futures_lite::FutureExt;
@@ -22,7 +23,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
-use urd_proto::etcdserverpb::{PutResponse, RangeRequest, RangeResponse, TxnRequest, TxnResponse};
+use urd_proto::etcdserverpb::{PutResponse, RangeRequest, RangeResponse};
 use urd_proto::keys::prefix_end;
 use urd_tools::flags::duration;
 use urd_tools::grpc::channel::Channel;
@@ -38,10 +39,6 @@ const KIND_LIST: &str = "list";
 /// Prefix of the keys that are listed.
 const PREFIX: &str = "fairness/";
 const PUT_KEY: &str = "fairness-put";
-/// Puts per transaction when the keys to list are written before the run.
-const PUTS_PER_FILL_TXN: u64 = 64;
-/// Concurrent clients that write the keys to list before the run.
-const FILL_CLIENTS: u64 = 16;
 /// Interval at which the listing clients check whether to begin or stop.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const MEMORY_INTERVAL: Duration = Duration::from_millis(100);
@@ -128,26 +125,9 @@ impl Fairness {
         if u64::try_from(found.count) == Ok(self.args.keys) {
             return Ok(());
         }
-        // Each writer puts `PUTS_PER_FILL_TXN` keys in a transaction, and then skips the keys of
-        // the other writers.
-        let spawn_writer = |client: u64| {
-            let this = self.clone();
-            let thread = thread.clone();
-            let channel = channel.clone();
-            runtime::spawn_local(async move {
-                let step = (FILL_CLIENTS * PUTS_PER_FILL_TXN) as usize;
-                for first_key in (client * PUTS_PER_FILL_TXN..this.args.keys).step_by(step) {
-                    let key_numbers = first_key..this.args.keys.min(first_key + PUTS_PER_FILL_TXN);
-                    let put_key =
-                        |nth| put(format!("{PREFIX}{nth:010}").into(), this.value.clone());
-                    let success = key_numbers.map(|nth| put_op(put_key(nth))).collect();
-                    let puts = TxnRequest { success, ..TxnRequest::default() };
-                    let _: (TxnResponse, _) = thread.call(&channel, Method::Txn, &puts).await?;
-                }
-                Ok::<_, String>(())
-            })
-        };
-        try_join((0..FILL_CLIENTS).map(spawn_writer)).await.map(drop)
+        let value = self.value.clone();
+        let put_key = move |nth| put_op(put(format!("{PREFIX}{nth:010}").into(), value.clone()));
+        apply_all(thread, self.args.keys, self.value.len(), put_key).await
     }
 
     async fn run_listers(self: Arc<Self>, dial: Dial) -> Result<ListResults, String> {

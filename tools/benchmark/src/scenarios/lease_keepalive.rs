@@ -43,7 +43,7 @@ pub(crate) struct LeaseKeepalive {
     timeout: Duration,
 }
 
-struct ClientLeases {
+pub(super) struct ClientLeases {
     leases: Vec<i64>,
     keepalives_sent: Cell<usize>,
     channel: Rc<Channel>,
@@ -70,9 +70,7 @@ impl LeaseKeepalive {
         for _ in 0..even_share(self.leases, self.clients, client.number) {
             leases.push(grant_lease(thread, client, self.ttl).await?);
         }
-        let channel = client.channel.clone();
-        let stream = RefCell::new(Rc::new(open_keepalive_stream(&channel)));
-        let client_leases = ClientLeases { leases, keepalives_sent: Cell::new(0), channel, stream };
+        let client_leases = ClientLeases::new(client, leases);
         // Test the client's stream with one keepalive and a timeout: a stream beyond the server's
         // stream limit would hang.
         with_timeout(
@@ -108,11 +106,21 @@ fn open_keepalive_stream(channel: &Channel) -> CallStream {
 }
 
 impl ClientLeases {
+    pub(super) fn new(client: &LoadClient, leases: Vec<i64>) -> ClientLeases {
+        let channel = client.channel.clone();
+        let stream = RefCell::new(Rc::new(open_keepalive_stream(&channel)));
+        ClientLeases { leases, keepalives_sent: Cell::new(0), channel, stream }
+    }
+
     /// Renews one of this client's leases, round robin. Returns the arrival time of the response.
     async fn renew_next_lease(&self) -> Result<Instant, String> {
         let lease = self.leases[self.keepalives_sent.get() % self.leases.len()];
         self.keepalives_sent.update(|keepalives_sent| keepalives_sent + 1);
-        let renewed = self.renew(lease).await;
+        self.renew(lease).await
+    }
+
+    pub(super) async fn renew(&self, lease: i64) -> Result<Instant, String> {
+        let renewed = self.send_keepalive(lease).await;
         if renewed.is_err() {
             // Open a new stream after an error, so that a delayed response is not matched with the
             // next keepalive.
@@ -121,7 +129,7 @@ impl ClientLeases {
         renewed
     }
 
-    async fn renew(&self, lease: i64) -> Result<Instant, String> {
+    async fn send_keepalive(&self, lease: i64) -> Result<Instant, String> {
         let stream = self.stream.borrow().clone();
         stream.send(&framed(&LeaseKeepAliveRequest { id: lease }));
         let message = stream.next().await.map_err(|error| error.to_string())?;

@@ -2,9 +2,10 @@
 
 use bytes::Bytes;
 use urd_proto::etcdserverpb::{
-    Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, ResponseOp, compare,
-    request_op, response_op,
+    Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, ResponseHeader, ResponseOp,
+    compare, request_op, response_op,
 };
+use urd_proto::keys::prefix_end;
 use urd_proto::mvccpb::KeyValue;
 
 pub(super) fn put(key: Bytes, value: Bytes) -> PutRequest {
@@ -13,6 +14,14 @@ pub(super) fn put(key: Bytes, value: Bytes) -> PutRequest {
 
 pub(super) fn get(key: Bytes) -> RangeRequest {
     RangeRequest { key, ..RangeRequest::default() }
+}
+
+pub(super) fn prefix_range(prefix: &'static str) -> RangeRequest {
+    RangeRequest { range_end: prefix_end(prefix.as_bytes()), ..get(prefix.into()) }
+}
+
+pub(super) fn revision_of(header: Option<ResponseHeader>) -> i64 {
+    header.map_or(0, |header| header.revision)
 }
 
 pub(super) fn put_op(request: PutRequest) -> RequestOp {

@@ -4,11 +4,17 @@
 //! thread's [`ScenarioThread`]. The scenario holds the state that threads share.
 
 pub(crate) mod connect;
+pub(crate) mod discovery;
+pub(crate) mod documents;
+mod events;
 pub(crate) mod fairness;
 pub(crate) mod gateway;
 pub(crate) mod kubernetes;
 pub(crate) mod lease_keepalive;
+pub(crate) mod lock;
 mod messages;
+mod preparation;
+pub(crate) mod queue;
 pub(crate) mod range;
 mod server_memory;
 pub(crate) mod stm;
@@ -19,6 +25,8 @@ pub(crate) mod unary;
 pub(crate) mod watch;
 pub(crate) mod watch_get;
 pub(crate) mod watch_latency;
+pub(crate) mod watch_many;
+pub(crate) mod watch_resume;
 pub(crate) mod watching;
 
 use std::pin::Pin;

@@ -31,13 +31,12 @@ impl ServerMemory {
     }
 
     /// Reports the growth of the server's memory divided by `watchers`. Call it once all watchers
-    /// exist. Only thread 0 reports, as the counters of all threads are summed up.
+    /// exist.
     pub(super) fn record_bytes_per_watcher(&self, thread: &ScenarioThread, watchers: u64) {
         if let Some((pid, bytes_before)) = self.baseline
-            && thread.index == 0
             && let Ok(bytes_now) = anonymous_bytes(pid)
         {
-            thread.add_to_counter(
+            thread.measurements.borrow_mut().raise_counter_to(
                 "server-bytes-per-watcher",
                 bytes_now.saturating_sub(bytes_before) / watchers.max(1),
             );

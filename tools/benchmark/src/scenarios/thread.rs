@@ -2,7 +2,7 @@
 
 use crate::awaited::{Awaited, AwaitedResponses};
 use crate::failover::{self, FailoverPlan, MemberChooser};
-use crate::record::LoadMeasurements;
+use crate::record::{ClientWaits, LoadMeasurements};
 use crate::schedule::{Schedule, ScheduledRequest};
 use crate::start::{StartBarrier, connect_all};
 use bytes::Bytes;
@@ -38,11 +38,15 @@ pub(crate) enum Method {
     Watch,
     LeaseGrant,
     LeaseKeepAlive,
+    DeleteRange,
+    LeaseRevoke,
+    Lock,
+    Unlock,
 }
 
 impl Method {
     /// The gRPC path of each method, in the order of the variants.
-    pub(crate) const PATHS: [&'static str; 8] = [
+    pub(crate) const PATHS: [&'static str; 12] = [
         "/etcdserverpb.KV/Range",
         "/etcdserverpb.KV/RangeStream",
         "/etcdserverpb.KV/Put",
@@ -51,6 +55,10 @@ impl Method {
         "/etcdserverpb.Watch/Watch",
         "/etcdserverpb.Lease/LeaseGrant",
         "/etcdserverpb.Lease/LeaseKeepAlive",
+        "/etcdserverpb.KV/DeleteRange",
+        "/etcdserverpb.Lease/LeaseRevoke",
+        "/v3lockpb.Lock/Lock",
+        "/v3lockpb.Lock/Unlock",
     ];
 
     /// The method's index in [`PATHS`](Self::PATHS).
@@ -217,6 +225,14 @@ impl ScenarioThread {
             self.measurements.borrow_mut().record_unanswered(self.schedule.now_ns(), due_ns);
         }
         Ok(())
+    }
+
+    /// Records a wrong result or another error after which the run makes no sense, and ends the run
+    /// on all threads. Never returns.
+    pub(crate) async fn abort<T>(&self, kind: &'static str, error: String) -> T {
+        self.record_error(kind, error);
+        self.schedule.is_aborted.store(true, Relaxed);
+        std::future::pending().await
     }
 
     /// Counts `request` as sent. Keep the result until its response or error is recorded.
@@ -414,9 +430,9 @@ impl ScenarioThread {
                     && let Some(request) = thread.next_due_request(since_ns).await
                 {
                     if since_ns > request.due_ns {
-                        let mut measurements = thread.measurements.borrow_mut();
-                        measurements.waited_for_client += 1;
-                        measurements.client_wait_ns += (since_ns - request.due_ns) as f64;
+                        let wait =
+                            ClientWaits { count: 1, sum_ns: (since_ns - request.due_ns) as f64 };
+                        thread.measurements.borrow_mut().client_waits.add(wait);
                     }
                     let _awaited = thread.begin_request(&request);
                     state = send(&thread, &client, &resumer, request).await;
@@ -541,6 +557,10 @@ mod tests {
             (Method::Watch, "Watch"),
             (Method::LeaseGrant, "LeaseGrant"),
             (Method::LeaseKeepAlive, "LeaseKeepAlive"),
+            (Method::DeleteRange, "DeleteRange"),
+            (Method::LeaseRevoke, "LeaseRevoke"),
+            (Method::Lock, "Lock"),
+            (Method::Unlock, "Unlock"),
         ];
         assert_eq!(names.len(), Method::PATHS.len());
         for (method, name) in names {

@@ -3,6 +3,8 @@
 //! The tests compare the report's counts with the server's revisions and keys. They do not check
 //! speeds.
 
+mod applications;
+mod comparisons;
 mod kubernetes;
 mod reports;
 
@@ -412,6 +414,14 @@ fn invalid_command_lines_end_with_2() {
         ("--clients=2 lease-keepalive --leases=1", "--leases=1"),
         ("kubernetes --prefix=/registry/", "--prefix"),
         ("--fail-if=p99>1us put --fail-if=p50>1s", "same side"),
+        ("put --against=a:1 --rounds=8", "--rounds=9"),
+        ("put --against=ftp://a:1", "--against"),
+        ("put --against=a:1 --tolerance=0.1", "5%"),
+        ("put --fail-if=too-noisy", "--against"),
+        ("put --baseline=/no/such", "/no/such"),
+        ("put --histogram-log=/no/such", "/no/such"),
+        ("watch-many --watchers=5", "--txn-ops=100"),
+        ("documents --max-size=1000", "--min-size=4000"),
         ("no-such-workload", "no-such-workload"),
     ] {
         let run = run(&server, line);

@@ -1,32 +1,38 @@
-//! The rule by which `regress` judges a metric. Lower is better for all of them.
+//! The rule by which `benchmark` and `regress` judge a metric for which lower is better.
 //!
 //! The ratio of head to base is the Hodges-Lehmann estimate, with the interval of the Wilcoxon
 //! tests. They use ranks, so a few disturbed rounds change little, and no distribution is assumed.
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use crate::statistics::median;
 
 /// Standard deviations on each side of an interval with a confidence of 99 %.
 const DEVIATIONS: f64 = 2.576;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+/// With fewer rounds, an interval has no bounds.
+pub const ROUNDS_MIN: u32 = 9;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
 pub enum Verdict {
-    /// The interval excludes twice the tolerance. That includes a faster head.
+    /// The interval is below 1, and the ratio is beyond the tolerance.
+    Better,
+    /// The interval excludes a loss of twice the tolerance.
     Same,
     TooNoisy,
     /// The interval is above 1, and the ratio is beyond the tolerance.
-    Slower,
+    Worse,
 }
 
 impl Verdict {
     pub fn name(self) -> &'static str {
-        ["same", "too noisy", "slower"][self as usize]
+        ["better", "same", "too noisy", "worse"][self as usize]
     }
 }
 
 /// Head to base.
-#[derive(Clone, Copy, Debug, PartialEq, Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Ratio {
     pub estimate: f64,
     pub low: f64,
@@ -68,12 +74,29 @@ impl Ratio {
 
     pub fn verdict(self, tolerance: f64) -> Verdict {
         if self.low > 1.0 && self.estimate > 1.0 + tolerance {
-            Verdict::Slower
+            Verdict::Worse
+        } else if self.high < 1.0 && self.inverse().estimate > 1.0 + tolerance {
+            Verdict::Better
         } else if self.high < 1.0 + 2.0 * tolerance {
             Verdict::Same
         } else {
             Verdict::TooNoisy
         }
+    }
+
+    /// For a metric that few requests decide, such as a tail latency. Among many of those, one is
+    /// often above 1 by chance, so the whole interval must be beyond the tolerance.
+    pub fn verdict_of_noisy_metric(self, tolerance: f64) -> Verdict {
+        match self.verdict(tolerance) {
+            Verdict::Worse if self.low <= 1.0 + tolerance => Verdict::TooNoisy,
+            verdict => verdict,
+        }
+    }
+
+    /// Base to head.
+    #[must_use]
+    pub fn inverse(self) -> Ratio {
+        Ratio { estimate: self.estimate.recip(), low: self.high.recip(), high: self.low.recip() }
     }
 }
 
@@ -90,9 +113,12 @@ mod tests {
 
     #[test]
     fn a_steady_difference_is_judged_by_the_tolerance() {
-        for (head, verdict) in
-            [(50.0, Verdict::Same), (104.9, Verdict::Same), (105.1, Verdict::Slower)]
-        {
+        for (head, verdict) in [
+            (95.0, Verdict::Better),
+            (96.0, Verdict::Same),
+            (104.9, Verdict::Same),
+            (105.1, Verdict::Worse),
+        ] {
             for of in [Ratio::of_pairs, Ratio::of_independent] {
                 assert_eq!(of(&[100.0; ROUNDS], &[head; ROUNDS]).verdict(TOLERANCE), verdict);
             }
@@ -101,9 +127,10 @@ mod tests {
 
     #[test]
     fn few_rounds_decide_nothing() {
-        for rounds in 0..8 {
+        for rounds in 0..=ROUNDS_MIN as usize {
             let ratio = Ratio::of_pairs(&vec![100.0; rounds], &vec![200.0; rounds]);
-            assert_eq!(ratio.verdict(TOLERANCE), Verdict::TooNoisy, "{rounds}");
+            let is_decided = ratio.verdict(TOLERANCE) != Verdict::TooNoisy;
+            assert_eq!(is_decided, rounds == ROUNDS_MIN as usize, "{rounds}");
         }
     }
 
@@ -112,7 +139,7 @@ mod tests {
         let base: Vec<f64> = (1..=ROUNDS).map(|round| 100.0 * round as f64).collect();
         let slower: Vec<f64> = base.iter().map(|value| value * 1.1).collect();
         assert_eq!(Ratio::of_pairs(&base, &base).verdict(TOLERANCE), Verdict::Same);
-        assert_eq!(Ratio::of_pairs(&base, &slower).verdict(TOLERANCE), Verdict::Slower);
+        assert_eq!(Ratio::of_pairs(&base, &slower).verdict(TOLERANCE), Verdict::Worse);
         assert_eq!(Ratio::of_independent(&base, &slower).verdict(TOLERANCE), Verdict::TooNoisy);
     }
 

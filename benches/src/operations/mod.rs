@@ -1,0 +1,117 @@
+//! What ordinary operations cost on one member, at a usual size and at ten times that size.
+//!
+//! [`groups`] has the operations, and [`session`] measures them.
+
+mod groups;
+mod session;
+mod subject;
+
+use std::io;
+use std::path::Path;
+
+use serde::Serialize;
+use urd_tools::statistics::Sample;
+
+use self::groups::{GROUPS, Group};
+use self::session::Session;
+pub use self::subject::Subject;
+use crate::repetition::{Measured, Repetition};
+use crate::table::Table;
+
+const SCALES: [u64; 2] = [1, 10];
+pub const RATIO_HEADINGS: [&str; 2] = ["Urd / etcd", "Urd / etcd, 10 times"];
+
+/// Whether the name of any operation contains `part`.
+pub fn has_any(part: &str) -> bool {
+    GROUPS.iter().any(|group| group.has(part))
+}
+
+pub struct Operations<'a> {
+    /// etcd and Urd.
+    pub subjects: [Subject; 2],
+    /// The load generator.
+    pub benchmark: &'a Path,
+    pub repetition: Repetition<'a>,
+    /// Divides all sizes, for a first impression.
+    pub divisor: u64,
+}
+
+pub struct Costs {
+    programs: [String; 2],
+    groups: Vec<(&'static Group, [Measured; 2])>,
+}
+
+/// One operation, in the form of `--output json`.
+#[derive(Serialize)]
+pub struct CostRow {
+    operation: &'static str,
+    scale: u64,
+    etcd: Option<Sample>,
+    urd: Option<Sample>,
+}
+
+impl Operations<'_> {
+    /// Measures the operations whose names contain `part`, and those that share their server.
+    pub fn measure(&self, part: &str) -> io::Result<Costs> {
+        let mut groups = Vec::new();
+        for group in GROUPS.iter().filter(|group| group.has(part)) {
+            let [usual, large] = SCALES;
+            groups.push((
+                group,
+                [self.measure_group(group, usual)?, self.measure_group(group, large)?],
+            ));
+        }
+        Ok(Costs { programs: self.subjects.each_ref().map(|it| it.program.name.clone()), groups })
+    }
+
+    fn measure_group(&self, group: &Group, scale: u64) -> io::Result<Measured> {
+        self.repetition.run(&self.subjects, |subject| {
+            let name = format!("{}, {scale} times, {}", group.rows[0], subject.program.name);
+            let session =
+                Session::start(subject, self.benchmark, self.repetition.root, scale, self.divisor);
+            let figures = session.and_then(|mut session| (group.measure)(&mut session));
+            let figures = figures.map_err(|error| io::Error::other(format!("{name}: {error}")))?;
+            assert_eq!(figures.len(), group.rows.len(), "a figure for each row");
+            eprintln!("{name}: {figures:.1?}");
+            Ok(figures)
+        })
+    }
+}
+
+impl Costs {
+    pub fn table(&self) -> Table {
+        let [etcd, urd] = self.programs.clone();
+        let [ratio, large_ratio] = RATIO_HEADINGS.map(String::from);
+        let large = [format!("{etcd}, 10 times"), format!("{urd}, 10 times"), large_ratio];
+        let mut table = Table::new(
+            ["operation".into(), etcd, urd, ratio].into_iter().chain(large).chain(["noise".into()]),
+        );
+        for (group, by_scale) in &self.groups {
+            for (row, name) in group.rows.iter().enumerate() {
+                let mut cells = vec![(*name).to_owned()];
+                for measured in by_scale {
+                    cells.extend(measured.cells(row));
+                    cells.push(measured.ratio_cell(row));
+                }
+                cells.push(by_scale.each_ref().map(Measured::noise_cell).join(", "));
+                table.row(cells);
+            }
+        }
+        table
+    }
+
+    pub fn rows(&self) -> Vec<CostRow> {
+        let mut rows = Vec::new();
+        for (group, by_scale) in &self.groups {
+            for (row, operation) in group.rows.iter().enumerate() {
+                rows.extend(SCALES.into_iter().zip(by_scale).map(|(scale, measured)| CostRow {
+                    operation,
+                    scale,
+                    etcd: measured.sample(0, row),
+                    urd: measured.sample(1, row),
+                }));
+            }
+        }
+        rows
+    }
+}

@@ -1,0 +1,177 @@
+//! Rounds that alternate the order of the programs, and the rule for when noise dominates a figure.
+
+use std::io;
+use std::path::Path;
+
+use urd_tools::statistics::{Sample, median};
+
+use crate::noise::Probe;
+use crate::table::rounded;
+
+/// Noise dominates a figure if its rounds, or the machine's speed, differ by more than this factor.
+const SPREAD_MAX: f64 = 1.5;
+/// Added if noise dominates any figure.
+const EXTRA_ROUNDS: u32 = 2;
+pub const OMITTED: &str = "too noisy";
+
+#[derive(Clone, Copy)]
+pub struct Repetition<'a> {
+    pub rounds: u32,
+    /// The directory for data.
+    pub root: &'a Path,
+}
+
+/// All rounds of some rows of a table.
+pub struct Measured {
+    /// By program, round and row. A figure is NaN if its round has none.
+    figures: Vec<Vec<Vec<f64>>>,
+    /// One before the first measurement, and one after each.
+    probes: Vec<Probe>,
+}
+
+impl Repetition<'_> {
+    /// `measure` returns a figure for each row.
+    pub fn run<P>(
+        self,
+        programs: &[P],
+        mut measure: impl FnMut(&P) -> io::Result<Vec<f64>>,
+    ) -> io::Result<Measured> {
+        let mut measured = Measured {
+            figures: vec![Vec::new(); programs.len()],
+            probes: vec![Probe::take(self.root)?],
+        };
+        let mut order: Vec<usize> = (0..programs.len()).collect();
+        for round in 0..self.rounds + EXTRA_ROUNDS {
+            // A single round is a first impression, and has no spread to judge.
+            if round == self.rounds && (round == 1 || !measured.has_noisy_row()) {
+                break;
+            }
+            for &nth in &order {
+                measured.figures[nth].push(measure(&programs[nth])?);
+                measured.probes.push(Probe::take(self.root)?);
+            }
+            order.reverse();
+        }
+        Ok(measured)
+    }
+}
+
+impl Measured {
+    pub fn sample(&self, program: usize, row: usize) -> Option<Sample> {
+        Sample::of(
+            self.figures[program]
+                .iter()
+                .map(|round| round[row])
+                .filter(|it| !it.is_nan())
+                .collect(),
+        )
+    }
+
+    fn has_noisy_row(&self) -> bool {
+        (0..self.figures[0][0].len()).any(|row| self.is_noisy(row))
+    }
+
+    fn is_noisy(&self, row: usize) -> bool {
+        let samples = (0..self.figures.len()).filter_map(|program| self.sample(program, row));
+        let spreads = samples.map(|sample| spread(sample.values));
+        self.figures[0].len() > 1 && spreads.chain([self.speed_spread()]).any(|it| it > SPREAD_MAX)
+    }
+
+    fn speed_spread(&self) -> f64 {
+        spread(self.probes.iter().map(|probe| probe.speed).collect())
+    }
+
+    /// For each program, the median with the least and the greatest figure.
+    pub fn cells(&self, row: usize) -> Vec<String> {
+        let cell = |program| match self.sample(program, row) {
+            None => String::new(),
+            Some(_) if self.is_noisy(row) => OMITTED.into(),
+            Some(Sample { median, values, .. }) if values.len() == 1 => rounded(median),
+            Some(Sample { median, min, max, .. }) => {
+                format!("{} ({} - {})", rounded(median), rounded(min), rounded(max))
+            }
+        };
+        (0..self.figures.len()).map(cell).collect()
+    }
+
+    /// The last program's median divided by the first one's.
+    pub fn ratio_cell(&self, row: usize) -> String {
+        match self.sample(0, row).zip(self.sample(self.figures.len() - 1, row)) {
+            Some((first, last)) if !self.is_noisy(row) => rounded(last.median / first.median),
+            _ => String::new(),
+        }
+    }
+
+    /// How much the machine's speed varied.
+    pub fn noise_cell(&self) -> String {
+        format!("{:.0}%", 100.0 * (self.speed_spread() - 1.0))
+    }
+
+    /// The same, and how long its disk stalls by itself.
+    pub fn noise_cell_with_disk(&self) -> String {
+        let stalls: Vec<_> =
+            self.probes.iter().map(|it| it.disk_stall.as_secs_f64() * 1e3).collect();
+        format!("{}, {} ms", self.noise_cell(), rounded(median(&stalls).unwrap_or_default()))
+    }
+}
+
+/// The greatest value divided by the least, without the outer fifth on each side. So among five
+/// rounds, one that was disturbed does not count.
+fn spread(mut values: Vec<f64>) -> f64 {
+    values.sort_by(f64::total_cmp);
+    let outer = values.len() / 5;
+    let (least, greatest) = (values[outer], values[values.len() - 1 - outer]);
+    if greatest == least { 1.0 } else { greatest / least }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    fn measured(etcd: &[f64], speeds: &[f64]) -> Measured {
+        let rounds = |values: &[f64]| values.iter().map(|value| vec![*value]).collect();
+        Measured {
+            figures: vec![rounds(etcd), rounds(&vec![200.0; etcd.len()])],
+            probes: speeds
+                .iter()
+                .map(|&speed| Probe { speed, disk_stall: Duration::ZERO })
+                .collect(),
+        }
+    }
+
+    #[test]
+    fn one_slow_round_is_repeated_and_then_outvoted() {
+        assert!(measured(&[100.0, 30.0, 110.0], &[1.0]).has_noisy_row());
+        let repeated = measured(&[100.0, 30.0, 110.0, 100.0, 105.0], &[1.0, 1.1]);
+        assert_eq!(repeated.cells(0), ["100 (30.0 - 110)", "200 (200 - 200)"]);
+        assert_eq!([repeated.ratio_cell(0), repeated.noise_cell()], ["2.00", "10%"]);
+    }
+
+    #[test]
+    fn a_row_that_stays_noisy_is_omitted() {
+        for noisy in [
+            measured(&[100.0, 30.0, 110.0, 30.0, 105.0], &[1.0]),
+            measured(&[100.0; 5], &[1.0, 2.0]),
+        ] {
+            assert_eq!(
+                (noisy.cells(0), noisy.ratio_cell(0)),
+                (vec![OMITTED.into(); 2], String::new())
+            );
+        }
+    }
+
+    #[test]
+    fn the_programs_take_turns_at_being_first() {
+        let root = tempfile::tempdir().unwrap();
+        let mut order = String::new();
+        let repetition = Repetition { rounds: 2, root: root.path() };
+        let noisy = |program: &char| {
+            order.push(*program);
+            Ok(vec![10_f64.powi(order.len() as i32)])
+        };
+        repetition.run(&['a', 'b'], noisy).unwrap();
+        assert_eq!(order, "abbaabba");
+    }
+}
