@@ -8,9 +8,9 @@ use urd_tools::statistics::{Sample, median};
 use crate::noise::Probe;
 use crate::table::rounded;
 
-/// Noise dominates a figure if its rounds, or the machine's speed, differ by more than this factor.
+/// A figure is noisy if its rounds, or the machine's speed, differ by more than this factor.
 const SPREAD_MAX: f64 = 1.5;
-/// Added if noise dominates any figure.
+/// Added if any figure is noisy.
 const EXTRA_ROUNDS: u32 = 2;
 pub const OMITTED: &str = "too noisy";
 
@@ -77,6 +77,17 @@ impl Measured {
         self.figures[0].len() > 1 && spreads.chain([self.speed_spread()]).any(|it| it > SPREAD_MAX)
     }
 
+    /// Noise must not hide a difference that all rounds agree on.
+    fn is_omitted(&self, row: usize) -> bool {
+        let is_clear =
+            |(first, last): (Sample, Sample)| first.max < last.min || last.max < first.min;
+        self.is_noisy(row) && !self.first_and_last(row).is_some_and(is_clear)
+    }
+
+    fn first_and_last(&self, row: usize) -> Option<(Sample, Sample)> {
+        self.sample(0, row).zip(self.sample(self.figures.len() - 1, row))
+    }
+
     fn speed_spread(&self) -> f64 {
         spread(self.probes.iter().map(|probe| probe.speed).collect())
     }
@@ -85,7 +96,7 @@ impl Measured {
     pub fn cells(&self, row: usize) -> Vec<String> {
         let cell = |program| match self.sample(program, row) {
             None => String::new(),
-            Some(_) if self.is_noisy(row) => OMITTED.into(),
+            Some(_) if self.is_omitted(row) => OMITTED.into(),
             Some(Sample { median, values, .. }) if values.len() == 1 => rounded(median),
             Some(Sample { median, min, max, .. }) => {
                 format!("{} ({} - {})", rounded(median), rounded(min), rounded(max))
@@ -96,8 +107,8 @@ impl Measured {
 
     /// The last program's median divided by the first one's.
     pub fn ratio_cell(&self, row: usize) -> String {
-        match self.sample(0, row).zip(self.sample(self.figures.len() - 1, row)) {
-            Some((first, last)) if !self.is_noisy(row) => rounded(last.median / first.median),
+        match self.first_and_last(row) {
+            Some((first, last)) if !self.is_omitted(row) => rounded(last.median / first.median),
             _ => String::new(),
         }
     }
@@ -150,16 +161,15 @@ mod tests {
     }
 
     #[test]
-    fn a_row_that_stays_noisy_is_omitted() {
-        for noisy in [
-            measured(&[100.0, 30.0, 110.0, 30.0, 105.0], &[1.0]),
-            measured(&[100.0; 5], &[1.0, 2.0]),
-        ] {
+    fn a_row_that_stays_noisy_is_omitted_unless_all_rounds_agree() {
+        let machine = measured(&[190.0, 210.0, 200.0, 200.0, 200.0], &[1.0, 2.0]);
+        for noisy in [measured(&[300.0, 30.0, 110.0, 30.0, 105.0], &[1.0]), machine] {
             assert_eq!(
                 (noisy.cells(0), noisy.ratio_cell(0)),
                 (vec![OMITTED.into(); 2], String::new())
             );
         }
+        assert_eq!(measured(&[10.0, 3.0, 11.0, 3.0, 10.0], &[1.0]).ratio_cell(0), "20.0");
     }
 
     #[test]

@@ -161,8 +161,9 @@ fn upkeep(session: &mut Session<'_>) -> io::Result<Vec<f64>> {
             .call::<HashKvResponse>("/etcdserverpb.Maintenance/HashKV", &HashKvRequest::default())
             .map(drop)
     })?;
+    let written_before = session.written_bytes()?;
     let restart = session.total_cpu(Session::restart)?;
-    let written_kb = session.written_bytes()? as f64 / 1e3;
+    let written_kb = session.written_bytes()?.saturating_sub(written_before) as f64 / 1e3;
     let save = session.total_cpu(|it| it.save_snapshot())?;
     let status = session.total_cpu(|it| it.read_snapshot())?;
     session.stop()?;

@@ -140,9 +140,12 @@ impl<'a> Session<'a> {
         }
     }
 
-    /// What the server has written since its last start.
+    /// What the server and all processes that have ended have written.
     pub(super) fn written_bytes(&self) -> io::Result<u64> {
-        self.server.each(|pid| proc_number(pid, "io", "write_bytes:"))
+        const BLOCK_BYTES: u64 = 512;
+        let ended =
+            getrusage(UsageWho::RUSAGE_CHILDREN)?.block_writes().unsigned_abs() * BLOCK_BYTES;
+        Ok(ended + self.server.each(|pid| proc_number(pid, "io", "write_bytes:"))?)
     }
 
     pub(super) fn restart(&mut self) -> io::Result<()> {

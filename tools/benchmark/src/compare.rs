@@ -12,6 +12,7 @@ use urd_tools::report::{BenchmarkReport, ComparedMetric, ComparisonReport, Round
 use urd_tools::statistics::median;
 
 use crate::cli::Cli;
+use crate::scenarios::watching::KIND_EVENT;
 use crate::settings;
 use crate::threshold::Threshold;
 
@@ -117,9 +118,11 @@ pub(crate) fn figures(report: &BenchmarkReport) -> RoundReport {
         figures.insert(P50.into(), report.latency.p50 as f64);
         figures.insert(P99.into(), report.latency.p99 as f64);
     }
-    // A single kind would repeat the totals.
-    let kinds =
-        report.kinds.iter().filter(|kind| report.kinds.len() > 1 && kind.count >= KIND_SAMPLES_MIN);
+    // A single kind would repeat the totals. An event's delay begins at the response to its write, so
+    // slower writes would improve it.
+    let kinds = report.kinds.iter().filter(|kind| {
+        report.kinds.len() > 1 && kind.name != KIND_EVENT && kind.count >= KIND_SAMPLES_MIN
+    });
     for kind in kinds {
         figures.insert(format!("{} {P50}", kind.name), kind.latency.p50 as f64);
         figures.insert(format!("{} {P99}", kind.name), kind.latency.p99 as f64);
@@ -171,9 +174,11 @@ fn verdict(metrics: &[ComparedMetric], tolerance: f64) -> Verdict {
     };
     if has(Verdict::Worse, &|_| true) {
         Verdict::Worse
-    } else if has(Verdict::TooNoisy, &|it| {
-        is_main(&it.name) || it.ratio.estimate > 1.0 + 2.0 * tolerance
-    }) {
+    } else if metrics.iter().all(|metric| metric.name != P50)
+        || has(Verdict::TooNoisy, &|it| {
+            is_main(&it.name) || it.ratio.estimate > 1.0 + 2.0 * tolerance
+        })
+    {
         Verdict::TooNoisy
     } else if has(Verdict::Better, &|it| is_main(&it.name)) {
         Verdict::Better

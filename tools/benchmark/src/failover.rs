@@ -26,8 +26,6 @@ const STATUS_TIMEOUT: Duration = Duration::from_millis(500);
 /// A connection with open calls counts as failed after receiving nothing for this long. It exceeds
 /// etcd's request timeout of 7 s, so that etcd's more precise error arrives first.
 pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(8);
-/// Reconnecting stops after this time without a successful response on any connection.
-const OUTAGE_MAX: Duration = Duration::from_secs(60);
 
 /// Tracks the last successful response of any thread, and the longest gap between two responses.
 #[derive(Debug, Default)]
@@ -47,10 +45,6 @@ impl ResponseGaps {
         self.longest_gap_ns.load(Ordering::Relaxed).max(self.since_last_ns(end_ns))
     }
 
-    pub(crate) fn is_outage_too_long(&self, now_ns: u64) -> bool {
-        Duration::from_nanos(self.since_last_ns(now_ns)) >= OUTAGE_MAX
-    }
-
     fn since_last_ns(&self, now_ns: u64) -> u64 {
         now_ns.saturating_sub(self.last_ns.load(Ordering::Relaxed))
     }
@@ -68,6 +62,14 @@ pub(crate) struct FailoverPlan {
     /// store after its load.
     pub(crate) ends_with_duration: bool,
     pub(crate) response_gaps: Arc<ResponseGaps>,
+    /// Reconnecting stops after this time without a successful response on any connection.
+    pub(crate) outage_max: Duration,
+}
+
+impl FailoverPlan {
+    pub(crate) fn is_outage_too_long(&self, now_ns: u64) -> bool {
+        Duration::from_nanos(self.response_gaps.since_last_ns(now_ns)) >= self.outage_max
+    }
 }
 
 /// Chooses the member to which a thread's lost connections reconnect.
@@ -97,8 +99,10 @@ impl Failover for MemberChooser {
     /// Tolerates errors until the outage is too long. Counts those that occur during the measured
     /// load.
     fn tolerate(&self, error: &str, tried_for: Duration) -> bool {
-        let Some(now_ns) = self.schedule.elapsed_ns() else { return tried_for < OUTAGE_MAX };
-        if self.plan.response_gaps.is_outage_too_long(now_ns) {
+        let Some(now_ns) = self.schedule.elapsed_ns() else {
+            return tried_for < self.plan.outage_max;
+        };
+        if self.plan.is_outage_too_long(now_ns) {
             return false;
         }
         self.measurements.borrow_mut().record_tolerated_error(now_ns, error.to_owned());

@@ -14,6 +14,7 @@ use urd_tools::report::histogram_of_pairs;
 
 use crate::report::check_writable;
 use crate::rounds::Rounds;
+use crate::run::FinishedRun;
 
 /// By convention, the log gives each interval's maximum in milliseconds.
 const MILLISECOND_NS: f64 = 1e6;
@@ -41,22 +42,27 @@ fn encode(own: &Rounds, other: Option<&Rounds>) -> Result<Vec<u8>, Box<dyn Error
         .with_base_time(start)
         .with_max_value_divisor(MILLISECOND_NS)
         .begin_log_with(&mut log, &mut serializer)?;
-    let of_other = other.iter().flat_map(|it| &it.finished).map(|round| (Some("against"), round));
-    let mut rounds: Vec<_> =
-        own.finished.iter().map(|round| (None, round)).chain(of_other).collect();
-    rounds.sort_by_key(|(_, round)| round.started_at);
-    for (side, round) in rounds {
-        let report = &round.report;
-        let kinds = report.kinds.iter().map(|kind| (Some(kind.name.as_str()), &kind.histogram));
-        for (kind, pairs) in [(None, &report.histogram)].into_iter().chain(kinds) {
-            let tag = Vec::from_iter(side.into_iter().chain(kind)).join("/");
-            writer.write_histogram(
-                &histogram_of_pairs(pairs),
-                round.started_at - first.started_at,
-                Duration::from_secs_f64(report.seconds),
-                Tag::new(&tag).filter(|_| !tag.is_empty()),
-            )?;
+    let sides = [(None, own)].into_iter().chain(other.map(|other| (Some("against"), other)));
+    let mut intervals = Vec::new();
+    for (side, rounds) in sides {
+        let tag = |kind| Vec::from_iter(side.into_iter().chain(kind)).join("/");
+        let mut end = Duration::ZERO;
+        for FinishedRun { report, started_at, .. } in &rounds.finished {
+            let (begin, length) =
+                (*started_at - first.started_at, Duration::from_secs_f64(report.seconds));
+            let kinds = report.kinds.iter().map(|kind| (Some(kind.name.as_str()), &kind.histogram));
+            let histograms = [(None, &report.histogram)].into_iter().chain(kinds);
+            intervals
+                .extend(histograms.map(|(kind, pairs)| (begin, length, tag(kind), pairs.clone())));
+            end = begin + length;
         }
+        let missing = rounds.missing_latencies();
+        intervals.extend((!missing.is_empty()).then(|| (end, Duration::ZERO, tag(None), missing)));
+    }
+    intervals.sort_by_key(|(begin, ..)| *begin);
+    for (begin, length, tag, pairs) in intervals {
+        let tag = Tag::new(&tag).filter(|_| !tag.is_empty());
+        writer.write_histogram(&histogram_of_pairs(&pairs), begin, length, tag)?;
     }
     Ok(log)
 }

@@ -76,6 +76,14 @@ fn main() -> ExitCode {
         complain("--spin has no effect");
     }
     cli.settings = settings::of_arguments(std::env::args_os());
+    let compacts = ["compact-interval", "compaction-interval"]
+        .iter()
+        .any(|flag| cli.settings.contains_key(*flag));
+    if compacts && cli.common.rounds.count() > 1 {
+        complain(
+            "the interval of compactions starts anew in each round, so a shorter round has none",
+        );
+    }
     let plan = match plan(&cli) {
         Ok(plan) => plan,
         Err(error) => {
@@ -115,7 +123,7 @@ fn plan(cli: &Cli) -> Result<Plan, String> {
 /// reasons for the exit code 3.
 fn benchmark(cli: &mut Cli, mut plan: Plan) -> Result<Vec<String>, String> {
     let credentials = cli.common.credentials()?;
-    let cluster = Cluster::find(cli, std::mem::take(&mut plan.endpoints), &credentials)?;
+    let cluster = Cluster::log_in(cli, std::mem::take(&mut plan.endpoints), &credentials)?;
     let verdict = if let Some(sweep) = plan.sweep {
         cli.swept_rate = cli.common.sweep.first().copied();
         if let Some(failed) = cluster.warm_up(cli)? {
@@ -126,7 +134,7 @@ fn benchmark(cli: &mut Cli, mut plan: Plan) -> Result<Vec<String>, String> {
         reports.iter().try_for_each(check_errors).map(|()| Vec::new())
     } else {
         let other = (!plan.other_endpoints.is_empty())
-            .then(|| Cluster::find(cli, std::mem::take(&mut plan.other_endpoints), &credentials))
+            .then(|| Cluster::log_in(cli, std::mem::take(&mut plan.other_endpoints), &credentials))
             .transpose()
             .map_err(|error| format!("--against: {error}"))?;
         measure(cli, &cluster, other.as_ref(), plan)?
@@ -134,7 +142,7 @@ fn benchmark(cli: &mut Cli, mut plan: Plan) -> Result<Vec<String>, String> {
     if let WorkloadArgs::Put(put) = &cli.workload
         && put.check_hashkv
     {
-        print_hash_kv(cli, cluster.first_endpoint())?;
+        print_hash_kv(cli, &cluster.choose_endpoints(cli)?.0[0])?;
     }
     verdict
 }

@@ -28,6 +28,8 @@ pub(crate) struct LoadMeasurements {
     /// Set only after all threads are merged.
     pub(crate) never_sent: u64,
     pub(crate) client_waits: ClientWaits,
+    /// A client has stopped, because its connection was lost for good.
+    pub(crate) has_lost_client: bool,
     kinds: BTreeMap<&'static str, KindMeasurements>,
     pub(crate) counters: BTreeMap<&'static str, u64>,
     /// Counters that keep their highest value, where the others keep a sum.
@@ -83,6 +85,7 @@ impl LoadMeasurements {
             unanswered_due_ns: Vec::new(),
             never_sent: 0,
             client_waits: ClientWaits::default(),
+            has_lost_client: false,
             kinds: BTreeMap::new(),
             counters: BTreeMap::new(),
             peaks: BTreeMap::new(),
@@ -160,6 +163,7 @@ impl LoadMeasurements {
         self.sent += other.sent;
         self.unanswered_due_ns.extend(other.unanswered_due_ns);
         self.client_waits.add(other.client_waits);
+        self.has_lost_client |= other.has_lost_client;
         if self.sums_by_second.len() < other.sums_by_second.len() {
             self.sums_by_second.resize(other.sums_by_second.len(), SecondSums::default());
         }

@@ -95,13 +95,20 @@ impl Rounds {
             total.errors = total.errors.saturating_add(self.never_sent);
             total.never_sent = total.never_sent.saturating_add(self.never_sent);
             *total.error_counts.entry(NEVER_SENT.into()).or_default() += self.never_sent;
-            // They were never scheduled, so they count as at least as late as any other request.
-            let run_ns = Duration::from_secs_f64(total.seconds).as_nanos() as u64;
-            let late = [(total.latency.slowest.max(run_ns), self.never_sent)];
-            total.latency = add_histogram(&mut total.histogram, &late);
+            total.latency = add_histogram(&mut total.histogram, &self.missing_latencies());
         }
         total.warnings = shortfall::warnings(&total, client_waits);
         total
+    }
+
+    /// The histogram of the rounds that did not run. Their requests have no time of their own, so they
+    /// count as at least as late as any other.
+    pub(crate) fn missing_latencies(&self) -> Vec<(u64, u64)> {
+        let reports = self.finished.iter().map(|round| &round.report);
+        let run_ns =
+            Duration::from_secs_f64(reports.clone().map(|it| it.seconds).sum()).as_nanos() as u64;
+        let latency_ns = reports.map(|it| it.latency.slowest).fold(run_ns, u64::max);
+        Vec::from_iter((self.never_sent > 0).then_some((latency_ns, self.never_sent)))
     }
 
     /// The round with the most errors, or else the one with the median p99.

@@ -166,6 +166,10 @@ fn plan_failover(cli: &Cli, endpoints: &[Endpoint]) -> Result<FailoverPlan, Stri
             target_leader: cli.common.target_leader,
             ends_with_duration: cli.workload.is_unary(),
             response_gaps: Arc::default(),
+            outage_max: match cli.common.request_timeout {
+                Duration::ZERO => Duration::MAX,
+                timeout => timeout,
+            },
         }),
     }
 }

@@ -127,9 +127,7 @@ impl Schedule {
 
     /// How many requests the run should send. `None` if that depends on the server's speed.
     pub(crate) fn planned_requests(&self) -> Option<u64> {
-        let planned = if self.is_fulfilled.load(Ordering::Relaxed) {
-            return None;
-        } else if self.duration_ns == u64::MAX {
+        let planned = if self.duration_ns == u64::MAX {
             self.total_requests
         } else if self.is_open_loop() {
             let due = u128::from(self.duration_ns) * u128::from(self.requests_per_second);

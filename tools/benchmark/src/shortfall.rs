@@ -1,5 +1,7 @@
 //! What a run has not done of its schedule, and what limited it.
 
+use std::sync::atomic::Ordering::Relaxed;
+
 use hdrhistogram::Histogram;
 use urd_tools::report::BenchmarkReport;
 
@@ -8,6 +10,9 @@ use crate::schedule::Schedule;
 
 const UNANSWERED: &str = "no response by the end of the run";
 pub(crate) const NEVER_SENT: &str = "never sent, because the run ended early";
+const OUTAGE: &str = "the run ended in an outage: connections were lost, or requests only failed";
+/// A member without a quorum fails a request after at least this time.
+const OUTAGE_NS_MIN: u64 = 5_000_000_000;
 /// A long schedule has billions of requests. Those that were never sent are recorded in groups.
 const GROUPS_MAX: u64 = 100_000;
 /// Clients are too few if this share of the requests, and of the latency, is due to waiting for one.
@@ -20,7 +25,8 @@ const JUDGED_SECONDS_MIN: f64 = 0.5;
 /// end of the run, or of the schedule if that is later.
 pub(crate) fn add_missing_requests(measurements: &mut LoadMeasurements, schedule: &Schedule) {
     let sent = measurements.sent;
-    let planned = schedule.planned_requests().unwrap_or(sent).max(sent);
+    let is_fulfilled = schedule.is_fulfilled.load(Relaxed) && measurements.error_counts.is_empty();
+    let planned = schedule.planned_requests().filter(|_| !is_fulfilled).unwrap_or(sent).max(sent);
     let end_ns = measurements.end_ns.max(schedule.planned_due_ns(planned).unwrap_or(0));
     measurements.never_sent = planned - sent;
 
@@ -44,6 +50,17 @@ pub(crate) fn add_missing_requests(measurements: &mut LoadMeasurements, schedule
         if count > 0 {
             measurements.error_counts.insert(text.to_owned(), count);
         }
+    }
+
+    // Without a schedule, a cluster that has died leaves only a few failed requests, which a threshold
+    // for errors would excuse.
+    let is_counted = measurements.never_sent > 0 || !measurements.unanswered_due_ns.is_empty();
+    let silence_ns = measurements.end_ns.saturating_sub(measurements.last_response_ns);
+    if !is_counted
+        && !measurements.error_counts.is_empty()
+        && (measurements.has_lost_client || silence_ns > OUTAGE_NS_MIN)
+    {
+        measurements.error_counts.insert(OUTAGE.to_owned(), 1);
     }
 }
 
@@ -114,6 +131,23 @@ mod tests {
             (measurements.error_counts[UNANSWERED], measurements.error_counts[NEVER_SENT]),
             (1, 999_999_999)
         );
+    }
+
+    #[test]
+    fn a_closed_loop_that_ends_in_an_outage_has_more_errors_than_failed_requests() {
+        for (has_lost_client, failed_at_ns, expected) in
+            [(true, 2, 2), (false, 7_000_000_000, 2), (false, 2, 1)]
+        {
+            let mut measurements = LoadMeasurements::new();
+            (measurements.sent, measurements.has_lost_client) = (2, has_lost_client);
+            measurements.record_response(1, 0, 0);
+            measurements.record_error(failed_at_ns, "failed".into());
+            add_missing_requests(
+                &mut measurements,
+                &Schedule::new(None, 0, Duration::from_secs(9)),
+            );
+            assert_eq!(measurements.error_counts.len(), expected);
+        }
     }
 
     #[test]

@@ -117,7 +117,7 @@ fn percentile_curve(histogram: &Histogram<u64>) -> Curve {
     points.map(|nth| histogram.value_at_quantile(quantile(nth))).collect()
 }
 
-fn most_frequent_errors(errors: &BTreeMap<String, u64>) -> BTreeMap<String, u64> {
+pub(super) fn most_frequent_errors(errors: &BTreeMap<String, u64>) -> BTreeMap<String, u64> {
     let mut sorted: Vec<(&String, u64)> =
         errors.iter().map(|(text, &count)| (text, count)).collect();
     sorted.sort_by_key(|&(_, count)| std::cmp::Reverse(count));

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use urd_tools::report::{BenchmarkReport, ComparisonReport};
 
-use super::document::ReportedRun;
+use super::document::{ReportedRun, most_frequent_errors};
 use super::plot::html_escaped;
 use super::unit::{Unit, format_duration, with_commas};
 use crate::compare;
@@ -64,15 +64,31 @@ pub(super) fn render_header(report: &BenchmarkReport, runs: &[&ReportedRun]) -> 
     };
     let descriptions: String = runs.iter().enumerate().map(describe_run).collect();
     let comparison = report.comparison.as_ref().map(render_comparison).unwrap_or_default();
-    let rounds = match report.rounds.len() {
-        0 | 1 => String::new(),
-        count => format!(
-            "<p>The rest of this page shows one of {count} rounds: the one with the most errors, or else with the median p99.</p>\n"
-        ),
+    let rounds = if report.rounds.len() > 1 || report.errors > runs[0].report.errors {
+        render_all_rounds(report)
+    } else {
+        String::new()
     };
     format!(
         "<header>\n<p class=\"workload\">benchmark {}</p>\n<h1>{headline}</h1>\n{descriptions}{comparison}{rounds}</header>\n",
         html_escaped(&report.workload)
+    )
+}
+
+fn render_all_rounds(report: &BenchmarkReport) -> String {
+    let [p50, p99] = [report.latency.p50, report.latency.p99]
+        .map(|ns| Unit::Nanoseconds.format_value(ns as f64));
+    let error = |(text, count): (&String, &u64)| {
+        format!(
+            "<p><strong>{}:</strong> {}</p>\n",
+            count_with_noun(*count, "error"),
+            html_escaped(text)
+        )
+    };
+    let errors: String = most_frequent_errors(&report.error_counts).iter().map(error).collect();
+    format!(
+        "<p>All rounds together: p50 {p50}, p99 {p99}.</p>\n{errors}\
+         <p>The rest of this page shows the round with the most errors, or else with the median p99.</p>\n"
     )
 }
 

@@ -37,8 +37,8 @@ pub(crate) struct DiscoveryArgs {
     /// Watchers of the prefix, each on its own stream
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..))]
     watchers: u32,
-    /// Time to live of each lease in seconds
-    #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..))]
+    /// Time to live of each lease in seconds. Servers raise anything below 2
+    #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(2..))]
     ttl: u32,
     #[command(flatten)]
     watching: WatchingArgs,

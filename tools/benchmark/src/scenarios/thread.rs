@@ -25,7 +25,7 @@ use urd_tools::runtime::{self, Timer};
 
 /// How often a client that waits for its next request checks whether the load has ended.
 const STOP_CHECK_INTERVAL: Duration = Duration::from_secs(1);
-const TIMEOUT_CHECK_INTERVAL: Duration = Duration::from_millis(250);
+const TIMEOUT_CHECK_INTERVAL_MAX: Duration = Duration::from_millis(250);
 
 /// The gRPC methods that scenarios call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -201,9 +201,13 @@ impl ScenarioThread {
     /// Returns once a response to any thread has timed out, and records the open requests.
     async fn end_at_timeout(&self) -> Result<(), String> {
         let timeout = self.request_timeout;
+        let interval = match timeout {
+            Duration::ZERO => TIMEOUT_CHECK_INTERVAL_MAX,
+            _ => (timeout / 4).clamp(Duration::from_millis(1), TIMEOUT_CHECK_INTERVAL_MAX),
+        };
         let (mut successes, mut checks_without_success) = (0, 0);
         while !self.schedule.is_aborted.load(Relaxed) {
-            Timer::new(TIMEOUT_CHECK_INTERVAL).await;
+            Timer::new(interval).await;
             let successes_now = self.measurements.borrow().histogram.len();
             if std::mem::replace(&mut successes, successes_now) != successes_now {
                 checks_without_success = 0;
@@ -211,7 +215,7 @@ impl ScenarioThread {
             // Requests that each fail slowly, as without a quorum, count as one long wait.
             let checks = self.awaited.check().max(checks_without_success);
             checks_without_success += u32::from(!self.awaited.due_times_ns().is_empty());
-            if !timeout.is_zero() && TIMEOUT_CHECK_INTERVAL * checks >= timeout {
+            if !timeout.is_zero() && interval * checks >= timeout {
                 let error =
                     format!("no successful response within {timeout:?} (--request-timeout)");
                 if !self.has_load_begun() {
@@ -321,8 +325,7 @@ impl ScenarioThread {
         let Some(failover) = &self.failover else { return Err(error) };
         // Errors from before the measured load count at time 0.
         let now_ns = self.schedule.elapsed_ns().unwrap_or(0);
-        let is_given_up =
-            channel.is_dead() || failover.plan.response_gaps.is_outage_too_long(now_ns);
+        let is_given_up = channel.is_dead() || failover.plan.is_outage_too_long(now_ns);
         if is_given_up || !error.is_transient() {
             return Err(error);
         }
@@ -379,8 +382,7 @@ impl ScenarioThread {
 
     /// Ends the thread's load, because the workload needs no further requests.
     pub(crate) fn stop_load(&self) {
-        let has_succeeded = self.measurements.borrow().error_counts.is_empty();
-        self.schedule.is_fulfilled.fetch_or(has_succeeded, Relaxed);
+        self.schedule.is_fulfilled.store(true, Relaxed);
         self.is_stopped.set(true);
     }
 
@@ -437,12 +439,13 @@ impl ScenarioThread {
                     let _awaited = thread.begin_request(&request);
                     state = send(&thread, &client, &resumer, request).await;
                 }
-                // With `--rate`, the other clients would notice the loss only when their requests
-                // are due.
-                if matches!(state, ClientState::Ended)
-                    && thread.clients.iter().all(|client| client.channel.is_dead())
-                {
-                    thread.is_stopped.set(true);
+                if matches!(state, ClientState::Ended) {
+                    thread.measurements.borrow_mut().has_lost_client = true;
+                    // With `--rate`, the other clients would notice the loss only when their
+                    // requests are due.
+                    if thread.clients.iter().all(|client| client.channel.is_dead()) {
+                        thread.is_stopped.set(true);
+                    }
                 }
             }))
         };

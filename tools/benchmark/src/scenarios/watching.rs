@@ -26,7 +26,7 @@ use urd_tools::grpc::unary::framed;
 use urd_tools::runtime::{self, Timer};
 
 /// The report's name for the delay from a write's response to the arrival of its event.
-pub(super) const KIND_EVENT: &str = "event";
+pub(crate) const KIND_EVENT: &str = "event";
 pub(super) const KIND_WATCH_CREATE: &str = "watch-create";
 /// Minimum size of a put's value, which begins with the put's due time as a `u64`.
 pub(super) const VALUE_BYTES_MIN: usize = size_of::<u64>();
