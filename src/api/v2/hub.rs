@@ -226,7 +226,7 @@ impl V2WatchHub {
         let json = json::event(&event.event());
         let _charge = memory.charge(size_of::<QueuedEvent>() + json.capacity());
         let event = Rc::new(QueuedEvent { index: event.index(), json: json.into(), _charge });
-        let pressure = budget.lasting_pressure();
+        let pressure = budget.pressure();
         for watch_id in watch_ids {
             self.watches[watch_id].add(&event, pressure);
         }
@@ -438,8 +438,8 @@ mod tests {
             scene.happens(WriteAction::Set, path);
             scene.deliver();
         }
-        assert!(scene.budget.used() < scene.budget.budget() / 2);
-        assert_ne!(scene.budget.lasting_pressure(), MemoryPressure::Low);
+        assert!(scene.budget.used() < scene.budget.budget());
+        assert_ne!(scene.budget.pressure(), MemoryPressure::Low);
         let received: Vec<_> = watches.into_iter().map(|id| scene.received(id)).collect();
         assert!(received.iter().all(|(_, missed)| missed.is_some()));
         assert_eq!((received[0].0.len(), received[19].0.len()), (2, 0));

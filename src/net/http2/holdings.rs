@@ -30,7 +30,7 @@ pub(super) struct Holdings {
     head_bytes: usize,
     /// The part of the charge that is for [lasting](Http2Stream::is_lasting) streams.
     lasting_bytes: usize,
-    lasting_streams: usize,
+    pub(super) renewal_streams: usize,
 }
 
 impl Holdings {
@@ -41,7 +41,7 @@ impl Holdings {
             charged_streams: FREE_STREAMS,
             head_bytes: 0,
             lasting_bytes: 0,
-            lasting_streams: 0,
+            renewal_streams: 0,
         }
     }
 }
@@ -58,8 +58,8 @@ impl Session {
     /// cost it a lease.
     #[inline]
     pub(super) fn counts_as_lasting(&self, method: Method) -> bool {
-        let short_streams = || self.streams.len() - self.holdings.lasting_streams;
-        method.is_lasting() && (method != Method::LeaseKeepAlive || short_streams() >= FREE_STREAMS)
+        method.is_lasting()
+            && (method != Method::LeaseKeepAlive || self.holdings.renewal_streams >= FREE_STREAMS)
     }
 
     /// Lasting and short calls each get the connection's share, since it may take a short one, such
@@ -80,7 +80,6 @@ impl Session {
         self.holdings.charged_streams = self.holdings.charged_streams.max(streams);
         self.holdings.head_bytes += head_bytes;
         self.holdings.lasting_bytes = lasting_bytes;
-        self.holdings.lasting_streams += usize::from(is_lasting);
         self.update_stream_charge();
         true
     }
@@ -94,10 +93,10 @@ impl Session {
     /// Frees a stream that is closed, and whose call has been dropped.
     #[inline]
     pub(super) fn remove_stream(&mut self, slot: usize) {
-        let Http2Stream { head_bytes, is_lasting, .. } = self.streams.remove(slot);
+        let Http2Stream { head_bytes, is_lasting, renews_leases, .. } = self.streams.remove(slot);
+        self.holdings.renewal_streams -= usize::from(renews_leases);
         if is_lasting {
             self.holdings.lasting_bytes -= STREAM_BYTES + head_bytes;
-            self.holdings.lasting_streams -= 1;
         }
         if head_bytes > 0 {
             self.holdings.head_bytes -= head_bytes;

@@ -461,6 +461,8 @@ impl Session {
             self.sender.write_reset(id, ErrorCode::REFUSED_STREAM);
             return None;
         }
+        let renews_leases = head.target.method() == Some(urd_rpc::Method::LeaseKeepAlive);
+        self.holdings.renewal_streams += usize::from(renews_leases);
         let Http2RequestHead { timeout, encoding, .. } = head;
         let slot = self.streams.insert(Http2Stream {
             id,
@@ -474,6 +476,7 @@ impl Session {
             reset: false,
             head_bytes,
             is_lasting,
+            renews_leases,
             idle_ticks: 0,
         });
         self.open_streams.insert(id, slot);

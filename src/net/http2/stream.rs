@@ -60,6 +60,7 @@ pub(super) struct Http2Stream {
     pub(super) head_bytes: usize,
     /// Whether it is charged as a [lasting](urd_rpc::Method::is_lasting) call.
     pub(super) is_lasting: bool,
+    pub(super) renews_leases: bool,
     /// Ticks under memory pressure in which the stream has held memory without progress.
     pub(super) idle_ticks: u8,
 }

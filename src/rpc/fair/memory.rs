@@ -122,16 +122,7 @@ impl MemoryBudget {
         if self.used() < self.budget() / 4 {
             return MemoryPressure::Low;
         }
-        self.pressure_on(self.requests_budget())
-    }
-
-    /// The pressure for queues that keep their contents as long as a client likes. They must fit the
-    /// least budget that connections and watchers can leave, or large reads could pause for ever.
-    pub fn lasting_pressure(&self) -> MemoryPressure {
-        self.pressure_on(self.budget() / 2)
-    }
-
-    fn pressure_on(&self, budget: usize) -> MemoryPressure {
+        let budget = self.requests_budget();
         match self.used() {
             used if used >= budget / 4 * 3 => MemoryPressure::Severe,
             used if used >= budget / 2 => MemoryPressure::High,
@@ -260,14 +251,14 @@ enum Holder {
 }
 
 impl HeldMemory {
-    /// For bytes that can be freed while their call goes on, for example by sending a response.
-    /// Otherwise use [`HeldMemory::until_call_end`].
+    /// For bytes that are sure to be freed, because they are sent or their stalled stream is reset.
+    /// Large reads wait for that, so use [`HeldMemory::until_call_end`] for all others.
     pub fn new(memory: Arc<MemoryBudget>) -> Self {
         Self { memory, charged_bytes: 0, holder: Holder::Buffer }
     }
 
-    /// Tracks memory that a call frees only when it ends, such as the keys of a sorted range.
-    /// Sending responses frees none of it.
+    /// Tracks memory that a call may keep until it ends, such as the keys of a sorted range, or the
+    /// events that wait for a watch that is not read.
     pub fn until_call_end(memory: Arc<MemoryBudget>) -> Self {
         Self { memory, charged_bytes: 0, holder: Holder::Call }
     }
@@ -356,13 +347,17 @@ impl Drop for Decoded {
 /// [`charge_until_dropped`] ignores shorter bytes.
 pub const CHARGED_BYTES_MIN: usize = 64 * 1024;
 
-/// Charges the bytes of a large response to the memory budget, until the returned `Bytes` and its
-/// clones are dropped.
-pub fn charge_until_dropped(memory: &Arc<MemoryBudget>, bytes: Bytes) -> Bytes {
+/// Charges the bytes of a large message to the memory budget, until the returned `Bytes` and its
+/// clones are dropped. `holder` is a constructor of [`HeldMemory`].
+pub fn charge_until_dropped(
+    holder: fn(Arc<MemoryBudget>) -> HeldMemory,
+    memory: &Arc<MemoryBudget>,
+    bytes: Bytes,
+) -> Bytes {
     if bytes.len() < CHARGED_BYTES_MIN {
         return bytes;
     }
-    let mut memory_charge = HeldMemory::new(Arc::clone(memory));
+    let mut memory_charge = holder(Arc::clone(memory));
     memory_charge.set(bytes.len());
     Bytes::from_owner(HeldBytes { bytes, _memory_charge: memory_charge })
 }
@@ -449,13 +444,13 @@ mod tests {
     #[test]
     fn a_response_counts_until_its_last_part_is_dropped() {
         let memory = Arc::new(MemoryBudget::new(1 << 40));
-        let mut response = charge_until_dropped(&memory, vec![7; MIB].into());
+        let mut response = charge_until_dropped(HeldMemory::new, &memory, vec![7; MIB].into());
         let part = response.split_to(100);
         drop(response);
         assert_eq!((memory.used(), &part[..]), (MIB, &[7; 100][..]));
         drop(part);
         assert_eq!(memory.used(), 0);
-        let small = charge_until_dropped(&memory, Bytes::from_static(b"small"));
+        let small = charge_until_dropped(HeldMemory::new, &memory, Bytes::from_static(b"small"));
         assert_eq!((memory.used(), &small[..]), (0, &b"small"[..]));
     }
 

@@ -30,7 +30,7 @@ pub(super) struct WatchSizes {
 
 impl WatchSizes {
     pub(super) fn within(memory: &MemoryBudget) -> Self {
-        match memory.lasting_pressure() {
+        match memory.pressure() {
             MemoryPressure::Low => Self {
                 scan_event_bytes: 4 << 20,
                 outbox_event_bytes: 1 << 20,

@@ -180,14 +180,36 @@ fn stalled_streams_are_charged_and_hold_little_under_pressure() {
         let view = world.apply(&puts.collect::<Vec<_>>());
         while !world.hub.step(&view).unwrap() {}
     }
-    // Connections can take half of the budget at any time, and large reads must go on then.
-    let connections = HeldMemory::connection(Arc::clone(&memory), memory.budget());
-    assert!(memory.used() > memory.budget() / 4 && !memory.is_exhausted(), "{}", memory.used());
-    drop(connections);
+    assert!((memory.budget() / 2..memory.budget()).contains(&memory.used()), "{}", memory.used());
     for &stream in &streams {
         assert_eq!(short(&world.receive(stream)).len(), 20);
     }
     assert_eq!(world.hub.ledger.sum(), 0);
+}
+
+/// Nothing resets a stream that has no unsent bytes, so a read that waited for its outbox would wait
+/// for ever.
+#[test]
+fn stalled_streams_never_pause_large_reads() {
+    for value_bytes in [10_000, 100_000] {
+        let mut world = World::new();
+        let memory = Arc::new(MemoryBudget::new(16 << 20));
+        world.hub = WatchHub::new(1 << 20);
+        world.hub.count_in(Arc::clone(&memory));
+        for nth in 0..40 {
+            let stream = world.hub.open();
+            world.watch(stream, on(&nth.to_string(), ""));
+        }
+        for nth in 0..200 {
+            let view =
+                world.apply(&[Command::Put(put_request((nth % 40).to_string(), value_bytes))]);
+            while !world.hub.step(&view).unwrap() {}
+        }
+        assert!(memory.used() > memory.budget() / 4, "{}", memory.used());
+        let mut waiting_calls = HeldMemory::until_call_end(Arc::clone(&memory));
+        waiting_calls.set(memory.budget());
+        assert!(!memory.is_exhausted(), "{value_bytes}");
+    }
 }
 
 #[test]
