@@ -65,8 +65,9 @@ pub(super) struct ClientTransport {
     /// An HTTP/1.1 write by `hyper` is blocked until `send_buffer` has space.
     is_writer_blocked: Cell<bool>,
 
-    /// `unread`, `send_buffer` and the buffers of TLS.
-    buffers_charge: RefCell<HeldMemory>,
+    send_charge: RefCell<HeldMemory>,
+    /// `unread` and the buffers of TLS. A pipelined request can wait there for as long as a watch lasts.
+    receive_charge: RefCell<HeldMemory>,
     /// The state of `hyper` or `tungstenite`, and the most space that it has offered for a read.
     library_charge: RefCell<HeldMemory>,
     library_buffer_bytes: Cell<usize>,
@@ -84,7 +85,8 @@ impl ClientTransport {
     ) -> Self {
         let memory = &connections.options().memory;
         Self {
-            buffers_charge: RefCell::new(HeldMemory::new(Arc::clone(memory))),
+            send_charge: RefCell::new(HeldMemory::new(Arc::clone(memory))),
+            receive_charge: RefCell::new(HeldMemory::until_call_end(Arc::clone(memory))),
             library_charge: RefCell::new(HeldMemory::streams(Arc::clone(memory))),
             library_buffer_bytes: Cell::new(0),
             arrival: RefCell::new(Arrival::new(memory)),
@@ -117,11 +119,11 @@ impl ClientTransport {
 
     /// `taken_bytes` were received, and wait in a buffer of the caller.
     pub(super) fn update_memory_charge(&self, taken_bytes: usize) {
-        let bytes = taken_bytes
+        let received_bytes = taken_bytes
             + self.unread.borrow().capacity()
-            + self.send_buffer.borrow().len()
             + self.stream.borrow_mut().buffered_bytes();
-        self.buffers_charge.borrow_mut().set(bytes);
+        self.receive_charge.borrow_mut().set(received_bytes);
+        self.send_charge.borrow_mut().set(self.send_buffer.borrow().len());
     }
 
     /// Records that `hyper` or `tungstenite` has taken a whole head or message from its buffer.

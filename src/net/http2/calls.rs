@@ -148,8 +148,11 @@ impl Calls {
 
     /// A request in service counts twice, since most are also copied into a batch for raft.
     pub(super) fn update_memory_charge(&self) {
-        self.buffers_charge.borrow_mut().set(self.session.borrow().buffered_bytes());
-        self.in_service_charge.borrow_mut().set(2 * self.bytes_in_service.get());
+        let session = self.session.borrow();
+        self.buffers_charge.borrow_mut().set(session.unsent_bytes());
+        self.in_service_charge
+            .borrow_mut()
+            .set(session.received_bytes() + 2 * self.bytes_in_service.get());
     }
 
     /// Charges a stream's data at once, because many streams may send before the connection's task
@@ -250,6 +253,9 @@ impl Calls {
         mut pieces: Box<dyn BodyPieces>,
     ) {
         self.session().begin_http(slot, head);
+        if let Some(stream) = self.state().streams.get_mut(slot) {
+            stream.response.has_queue_of_pieces = true;
+        }
         self.mark_open_ended(slot);
         self.wake_connection();
         while let Some(piece) =

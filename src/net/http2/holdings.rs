@@ -127,7 +127,7 @@ impl Session {
     }
 
     /// Ends the streams that hold memory without progress. Call it once a tick while memory is short.
-    /// A stream that holds nothing is never ended, however long its client ignores it.
+    /// A gRPC stream that holds nothing is never ended, however long its client ignores it.
     pub(super) fn sweep(&mut self) -> Vec<SessionEvent> {
         self.lower_charge(FREE_STREAMS);
         let is_severe = self.bounds.allowance.pressure == MemoryPressure::Severe;
@@ -144,8 +144,11 @@ impl Session {
         let mut stalled = Vec::new();
         for (slot, stream) in self.streams.iter_mut().filter(|(_, stream)| !stream.is_closed()) {
             let Http2Stream { request, response, .. } = stream;
-            let is_unread =
-                !response.pending.is_empty() && (response.send_window <= 0 || !has_sent_data);
+            let is_unread = if response.pending.is_empty() {
+                response.has_queue_of_pieces && response.send_window <= 0
+            } else {
+                response.send_window <= 0 || !has_sent_data
+            };
             let is_incomplete = !request.ended
                 && !is_paused
                 && !matches!(request.admission, Admission::Waiting(_))

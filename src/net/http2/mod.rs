@@ -127,6 +127,9 @@ pub(super) async fn serve<S: Service>(
     let unsent = std::mem::take(&mut session.sender.buffer);
     let sent_bytes = std::mem::take(&mut session.sender.sent_bytes);
     transport.leave_unsent(unsent, sent_bytes);
+    drop(session);
+    // Calls can outlive their connection, and may be waiting for the memory that it has held.
+    calls.update_memory_charge();
 }
 
 /// The URIs of the plain HTTP requests in `bytes`, which a client has sent first on its connection.

@@ -286,13 +286,16 @@ impl Session {
         !self.has_capacity() || (window < AMPLE_WINDOW_BYTES && self.memory.is_exhausted())
     }
 
-    /// Bytes of responses that the client has not taken, and of requests that the service has not.
+    /// Bytes of responses that the client has not taken.
     #[inline]
-    pub(super) fn buffered_bytes(&self) -> usize {
-        self.queued_bytes
-            + self.sender.buffer.len()
-            + self.bodies_bytes
-            + self.incoming.partial_frame_bytes()
+    pub(super) fn unsent_bytes(&self) -> usize {
+        self.queued_bytes + self.sender.buffer.len()
+    }
+
+    /// Bytes of requests that the service has not taken.
+    #[inline]
+    pub(super) fn received_bytes(&self) -> usize {
+        self.bodies_bytes + self.incoming.partial_frame_bytes()
     }
 
     /// Ready when the stream can take the next message.

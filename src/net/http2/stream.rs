@@ -199,6 +199,8 @@ pub(super) struct ResponseState {
     pub(super) written_front_bytes: usize,
     /// Bytes that the service still has to supply of a message that it sends in parts.
     pub(super) missing_message_bytes: usize,
+    /// The service queues pieces of the body by itself, so they can wait while `pending` is empty.
+    pub(super) has_queue_of_pieces: bool,
     /// Written after the pending data.
     pub(super) queued_end: Option<ResponseEnd>,
     /// The stream is queued in

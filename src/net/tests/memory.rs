@@ -438,6 +438,23 @@ fn a_connection_with_too_many_lasting_calls_can_still_make_short_ones() {
 }
 
 #[test]
+fn a_closed_connection_holds_no_responses_although_its_calls_go_on() {
+    let memory = Arc::new(MemoryBudget::new(16 * BUDGET as u64));
+    with_server(Options { memory, ..patient() }, async |server| {
+        let stream = super::ClientIo(server.raw().await);
+        let (send, connection) = h2::client::handshake(stream).await.unwrap();
+        let connection = runtime::spawn_local(connection);
+        let client = super::Client { send, ended: Default::default() };
+        let held = client.begin(RANGE, b"").await;
+        let unread = client.begin(TXN, b"5000000").await.await.unwrap();
+        until(|| server.memory().used() > 4_000_000).await;
+        connection.cancel().await;
+        until(|| server.memory().used() == 0).await;
+        drop((held, unread));
+    });
+}
+
+#[test]
 fn a_complete_request_behind_unread_responses_makes_room_for_others() {
     let memory = Arc::new(MemoryBudget::new(16 * BUDGET as u64));
     with_server(Options { memory, ..impatient() }, async |server| {

@@ -251,8 +251,9 @@ enum Holder {
 }
 
 impl HeldMemory {
-    /// For bytes that are sure to be freed, because they are sent or their stalled stream is reset.
-    /// Large reads wait for that, so use [`HeldMemory::until_call_end`] for all others.
+    /// Only for the unsent responses of an open connection. They are sure to be freed, because they
+    /// are sent or their stalled stream is reset. Large reads wait for that, so use
+    /// [`HeldMemory::until_call_end`] for all others.
     pub fn new(memory: Arc<MemoryBudget>) -> Self {
         Self { memory, charged_bytes: 0, holder: Holder::Buffer }
     }
@@ -277,8 +278,10 @@ impl HeldMemory {
     }
 
     /// Sets the total that this holder charges. Differences below `CHANGE_BYTES_MIN` are ignored.
+    /// A total below it counts as zero, so that an idle connection keeps no remainder.
     #[inline]
     pub fn set(&mut self, bytes: usize) {
+        let bytes = if bytes < CHANGE_BYTES_MIN { 0 } else { bytes };
         if bytes.abs_diff(self.charged_bytes) >= CHANGE_BYTES_MIN {
             self.set_exactly(bytes);
         }
@@ -452,6 +455,14 @@ mod tests {
         assert_eq!(memory.used(), 0);
         let small = charge_until_dropped(HeldMemory::new, &memory, Bytes::from_static(b"small"));
         assert_eq!((memory.used(), &small[..]), (0, &b"small"[..]));
+    }
+
+    #[test]
+    fn a_holder_that_has_sent_everything_keeps_no_remainder() {
+        let memory = Arc::new(MemoryBudget::default());
+        let mut held = HeldMemory::new(Arc::clone(&memory));
+        [70_000, 9000, 100].into_iter().for_each(|bytes| held.set(bytes));
+        assert_eq!(memory.used(), 0);
     }
 
     /// The sum is wrong by less than one small change for each connection, and right again at the

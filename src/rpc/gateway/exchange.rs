@@ -490,6 +490,9 @@ impl Drop for ClientEnd {
     fn drop(&mut self) {
         let mut state = self.exchange.state.borrow_mut();
         state.has_client_left = true;
+        // The service may be waiting for this very memory, and would keep it until then.
+        state.queue.clear();
+        state.set_queued_bytes(0);
         state.service_waker.wake();
     }
 }
