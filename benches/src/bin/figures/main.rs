@@ -25,7 +25,7 @@ use self::setup::FiguresSetup;
 
 /// Measures the tables of docs/reference/performance.md and of the README, and writes them there.
 ///
-/// It takes about four hours, and needs root for faults and cgroups. Nothing else should run on the
+/// It takes several hours, and needs root for faults and cgroups. Nothing else should run on the
 /// machine meanwhile.
 #[derive(Debug, Parser)]
 #[command(name = "figures")]
