@@ -30,7 +30,7 @@ pub(crate) struct NoMemory;
 impl Workspace {
     pub(crate) fn new(node: &impl Tasks) -> Self {
         let budget = node.state().turns.memory();
-        let held = HeldMemory::until_call_end(Arc::clone(budget));
+        let held = HeldMemory::new(Arc::clone(budget));
         Self { held, bytes: 0, bytes_max: budget.budget() / 4 * 3, overdraft: None }
     }
 

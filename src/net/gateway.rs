@@ -132,7 +132,7 @@ fn attach_meter(mut call: Call, connections: &Rc<Connections>) -> Call {
     let request_bytes = call.message.len();
     let start =
         connections.statistics().count_call_start(method, ClientVersion::default(), request_bytes);
-    let mut memory_charge = HeldMemory::until_call_end(Arc::clone(&connections.options().memory));
+    let mut memory_charge = HeldMemory::new(Arc::clone(&connections.options().memory));
     // The request counts twice, since most are also copied into a batch for raft.
     memory_charge.set(2 * request_bytes);
     let meter = CallMeter {

@@ -142,7 +142,9 @@ impl Allowance {
                 MemoryPressure::Severe if memory.used() < memory.requests_budget() => {
                     (64 * KIB, share().max(256 * KIB), 256 * KIB, 32 * KIB)
                 }
-                MemoryPressure::Severe => (16 * KIB, share(), 256 * KIB, 16 * KIB),
+                MemoryPressure::Severe => {
+                    (16 * KIB, share(), 256 * KIB, share().clamp(4 * KIB, 16 * KIB))
+                }
             };
         Self { pressure, queued_bytes_max, share_bytes, in_service_bytes_max, send_buffer_bytes }
     }

@@ -86,7 +86,7 @@ impl ClientTransport {
         let memory = &connections.options().memory;
         Self {
             send_charge: RefCell::new(HeldMemory::new(Arc::clone(memory))),
-            receive_charge: RefCell::new(HeldMemory::until_call_end(Arc::clone(memory))),
+            receive_charge: RefCell::new(HeldMemory::new(Arc::clone(memory))),
             library_charge: RefCell::new(HeldMemory::streams(Arc::clone(memory))),
             library_buffer_bytes: Cell::new(0),
             arrival: RefCell::new(Arrival::new(memory)),

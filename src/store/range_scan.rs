@@ -21,7 +21,7 @@ const MEASURING_COST_BYTES_MAX: usize = 512;
 
 /// Encodes the response to a `RangeRequest` in steps of bounded work, which all read the same view
 /// of the store.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct RangeScan {
     view: View,
     scan: Scan,

@@ -67,7 +67,7 @@ impl ServiceMemory {
     pub fn new(budget: Arc<MemoryBudget>, shared: Arc<SharedServiceMemory>) -> Self {
         Self {
             shared,
-            requests: Ledger::new(HeldMemory::until_call_end, &budget),
+            requests: Ledger::new(HeldMemory::new, &budget),
             streams: Ledger::new(HeldMemory::streams, &budget),
             workspace_queue: FairQueue::default(),
             light_txn_queue: FairQueue::default(),

@@ -14,7 +14,8 @@ use urd_base::race::after;
 use urd_proto::etcdserverpb::request_op::Request;
 use urd_proto::etcdserverpb::watch_create_request::FilterType;
 use urd_proto::etcdserverpb::{
-    PutRequest, RangeResponse, ResponseHeader, TxnRequest, WatchCreateRequest,
+    PutRequest, RangeRequest, RangeResponse, ResponseHeader, TxnRequest, WatchCreateRequest,
+    WatchResponse,
 };
 use urd_proto::keys::prefix_end;
 use urd_proto::mvccpb::event::EventType;
@@ -23,21 +24,25 @@ use urd_proto::v3electionpb::{
     ProclaimResponse, ResignRequest, ResignResponse,
 };
 use urd_rpc::encoded::Encoded;
+use urd_rpc::fair::Share;
 use urd_rpc::method::Method;
 use urd_rpc::reply::{Reply, ReplyStream, unless_cancelled};
 use urd_rpc::status::{Code, Status};
+use urd_store::{Checked, RangeScan};
 
 use super::agent::{QueueAgent, fail_if_cancelled};
 use super::answers::{respond_in_task, until_uncongested};
 use super::lock::{lock, unlock};
+use super::long_message;
 use super::pipe::Pace;
 use super::queue::{
     NAME_COPIES, QueueKey, QueueLease, is_created_at, is_modified_at, key_read_by,
     oldest_key_request, operation, prefix_of, read_key, release,
 };
 use super::requests::decode;
+use super::stalls::StallGuard;
 use super::waits::until_leaderless_or_migration_aborted;
-use crate::node::{ApiNode, until_stopped};
+use crate::node::{ApiNode, Tasks, until_stopped};
 
 /// The errors of a caller without valid credentials or permission.
 const DENIALS: [Rejected; 4] = [
@@ -56,12 +61,14 @@ pub(super) fn call<N: ApiNode>(
 ) {
     let node = Rc::clone(&agent.node);
     let agent = Rc::new(agent);
+    if method == Method::Leader {
+        return node.spawn_with(|_| async move { leader(&agent, &message, reply).await });
+    }
     respond_in_task(&node, reply, async move |_, reply| match method {
         Method::Lock => lock(&agent, decode(&message)?, reply).await,
         Method::Unlock => unlock(&agent, decode(&message)?, reply).await,
         Method::Campaign => campaign(&agent, decode(&message)?, reply).await,
         Method::Proclaim => proclaim(&agent, decode(&message)?, reply).await,
-        Method::Leader => leader(&agent, decode(&message)?, reply).await,
         _ => resign(&agent, decode(&message)?, reply).await,
     });
 }
@@ -152,16 +159,86 @@ async fn resign<N: ApiNode>(
     Ok(Encoded::new(&ResignResponse { header }))
 }
 
-async fn leader<N: ApiNode>(
+async fn leader<N: ApiNode>(agent: &QueueAgent<N>, message: &Bytes, reply: Box<dyn Reply>) {
+    let node = &*agent.node;
+    match read_leader(agent, message, &*reply).await.map(|it| LeaderMessage::new(node, it)) {
+        Ok(LeaderMessage::Whole(message)) => reply.unary(message),
+        Ok(message) => {
+            let share = reply.scheduler_share();
+            let stream = RefCell::new(reply.stream());
+            let sent = message.send(node, &stream, &share).await;
+            stream.into_inner().finish(sent.err().unwrap_or(Status::OK));
+        }
+        Err(status) => reply.fail(status),
+    }
+}
+
+async fn read_leader<N: ApiNode>(
     agent: &QueueAgent<N>,
-    request: LeaderRequest,
+    message: &Bytes,
     reply: &dyn Reply,
-) -> Result<Encoded, Status> {
+) -> Result<LeaderResponse, Status> {
+    let LeaderRequest { name } = decode(message)?;
     let ready = async || until_uncongested(&*agent.node, reply).await;
-    let reading = agent.read_for_client(oldest_key_request(&prefix_of(&request.name)), &ready);
+    let reading = agent.read_for_client(oldest_key_request(&prefix_of(&name)), &ready);
     let oldest = unless_cancelled(reply, reading).await?;
     let kv = oldest.kvs.into_iter().next().ok_or_else(|| election_error("election: no leader"))?;
-    Ok(Encoded::new(&LeaderResponse { header: oldest.header, kv: Some(kv) }))
+    Ok(LeaderResponse { header: oldest.header, kv: Some(kv) })
+}
+
+/// A `LeaderResponse` that is ready to be sent.
+enum LeaderMessage {
+    Whole(Encoded),
+    /// Its value is long and memory is short, so the value stays in the store.
+    InParts(Option<ResponseHeader>, Box<RangeScan>),
+}
+
+impl LeaderMessage {
+    fn new(node: &impl Tasks, leader: LeaderResponse) -> Self {
+        let whole = Encoded::new(&leader);
+        let Some(kv) = leader.kv.filter(|_| long_message::must_split(node, &whole)) else {
+            return Self::Whole(whole);
+        };
+        let view = node.published().view.clone();
+        let revision = kv.mod_revision.max(view.compacted().0);
+        let key = Bytes::copy_from_slice(&kv.key);
+        let request = RangeRequest { key, revision, ..RangeRequest::default() };
+        let Ok(Ok(scan)) = RangeScan::new(view, &request) else { return Self::Whole(whole) };
+        // A compaction may have removed the value since it was read.
+        match Self::encode(leader.header, &scan) {
+            Ok(stored) if stored.payload() == whole.payload() => {
+                Self::InParts(leader.header, Box::new(scan))
+            }
+            _ => Self::Whole(whole),
+        }
+    }
+
+    /// `LeaderResponse.kv` has the field number of `RangeResponse.kvs`, which a scan encodes.
+    fn encode(header: Option<ResponseHeader>, scan: &RangeScan) -> Checked<Encoded> {
+        let mut message = Encoded::new(&LeaderResponse { header, kv: None });
+        scan.clone().step(usize::MAX, message.buffer())?;
+        Ok(message)
+    }
+
+    async fn send(
+        self,
+        node: &impl Tasks,
+        stream: &RefCell<Box<dyn ReplyStream>>,
+        share: &Share,
+    ) -> Result<(), Status> {
+        match self {
+            Self::Whole(message) => {
+                stream.borrow_mut().send(message);
+                Ok(())
+            }
+            Self::InParts(header, scan) => {
+                let encode = move || Self::encode(header, &scan);
+                let stall_guard = &mut StallGuard::new(node, "response");
+                Box::pin(long_message::send_in_parts(node, stream, share, stall_guard, encode))
+                    .await
+            }
+        }
+    }
 }
 
 /// `Observe`: streams each new leader of an election, and its proclamations. `needs_leader` refers
@@ -177,6 +254,7 @@ pub(super) fn observe<N: ApiNode>(
         Ok(request) => request,
         Err(status) => return reply.fail(status),
     };
+    let share = reply.scheduler_share();
     let stream = RefCell::new(reply.stream());
     node.spawn_with(|node| async move {
         let _charge = node.state().memory.charge_stream(NAME_COPIES * name.len());
@@ -185,7 +263,8 @@ pub(super) fn observe<N: ApiNode>(
             after(poll_fn(|context| stream.borrow_mut().poll_cancelled(context)), None);
         let must_end = until_leaderless_or_migration_aborted(&*node, needs_leader);
         let reporting = async {
-            let Err(final_status) = report_leaders(&agent, &prefix_of(&name), &stream).await;
+            let Err(final_status) =
+                report_leaders(&agent, &prefix_of(&name), &stream, &share).await;
             Some(final_status)
         };
         let final_status =
@@ -203,9 +282,10 @@ async fn report_leaders<N: ApiNode>(
     agent: &QueueAgent<N>,
     prefix: &Bytes,
     stream: &RefCell<Box<dyn ReplyStream>>,
+    share: &Share,
 ) -> Result<Infallible, Status> {
     let ready = async || Ok(poll_fn(|context| stream.borrow_mut().poll_ready(context)).await?);
-    let send = |leader: LeaderResponse| stream.borrow_mut().send(Encoded::new(&leader));
+    let node = &*agent.node;
     let read_oldest = async || agent.read_for_client(oldest_key_request(prefix), &ready).await;
     let mut first_read = Some(read_oldest().await.map_err(|status| {
         let is_denied =
@@ -224,14 +304,22 @@ async fn report_leaders<N: ApiNode>(
             ..WatchCreateRequest::default()
         };
         let mut leader_watch = agent.watch(request, Pace::Paced);
-        send(leader);
-        'tenure: while let Some(response) = agent.next_for_client(&mut leader_watch, &ready).await?
+        LeaderMessage::new(node, leader).send(node, stream, share).await?;
+        while let Some(WatchResponse { header, events, .. }) =
+            agent.next_for_client(&mut leader_watch, &ready).await?
         {
-            for event in response.events {
-                if event.r#type() == EventType::Delete {
-                    break 'tenure;
-                }
-                send(LeaderResponse { header: response.header, kv: event.kv });
+            let event_count = events.len();
+            // The events share one buffer, which must be freed before the client is waited for.
+            let proclamations: Vec<_> = (events.into_iter())
+                .take_while(|event| event.r#type() != EventType::Delete)
+                .map(|event| LeaderMessage::new(node, LeaderResponse { header, kv: event.kv }))
+                .collect();
+            let has_left = proclamations.len() < event_count;
+            for proclamation in proclamations {
+                proclamation.send(node, stream, share).await?;
+            }
+            if has_left {
+                break;
             }
         }
     }

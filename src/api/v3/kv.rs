@@ -4,12 +4,11 @@
 //! unless it has long values, which are compressed (`store/compressed`). A small range is encoded
 //! at once. A longer one is measured first, and then sent in parts (`large`).
 
-use std::future::poll_fn;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::Bytes;
 use prost::Message;
 use urd_base::error::Rejected;
 use urd_base::ids::Revision;
@@ -18,10 +17,10 @@ use urd_base::version::Feature;
 use urd_member::published::Published;
 use urd_proto::etcdserverpb::{CompactionRequest, RangeRequest, RangeResponse, TxnRequest};
 use urd_rpc::encoded::Encoded;
-use urd_rpc::fair::{Credit, HeldMemory, MemoryPressure};
+use urd_rpc::fair::{HeldMemory, MemoryPressure};
 use urd_rpc::method::Method;
 use urd_rpc::observed::{CallEnding, CallObserver};
-use urd_rpc::reply::{Cancelled, Reply, callback_for};
+use urd_rpc::reply::{Reply, callback_for};
 use urd_rpc::slow::SlowCallDetails;
 use urd_rpc::status::{Code, REQUEST_TOO_LARGE, Status};
 use urd_store::command::CommandKind;
@@ -33,7 +32,6 @@ use urd_store::{
 use super::answers::answer_later;
 use super::large::{self, ResponseOrigin};
 use super::requests::{decode, decode_txn, decode_valid};
-use super::stalls::StallGuard;
 use crate::node::{
     ApiMeasurement, DAMAGED, HostUpkeep, LogAccess, MaintenanceAccess, MeasuredRead, StateAccess,
     Tasks, fail_if_damaged_or_rejected, read_then, run_read_step,
@@ -190,20 +188,6 @@ pub fn range<N: LogAccess + MaintenanceAccess>(
     }
 }
 
-/// `RangeStream`: a range in pieces of limited size. Only the last one has `header`, `more` and
-/// `count`.
-pub fn range_stream<N: LogAccess + MaintenanceAccess>(
-    node: &Rc<N>,
-    message: &Bytes,
-    reply: Box<dyn Reply>,
-) {
-    match decode_valid(message, validate::range_stream) {
-        Ok(request) if request.serializable => answer_range_stream(node, request, reply),
-        Ok(request) => node.queue_linearizable_read(WaitingRead::RangeStream(request, reply)),
-        Err(status) => reply.fail(status),
-    }
-}
-
 pub fn answer_range<N: MaintenanceAccess>(
     node: &Rc<N>,
     request: RangeRequest,
@@ -330,7 +314,7 @@ fn continue_range_in_turn<N: Tasks>(
     }
     // The encoded key-values are charged here only during the wait. After it they go into the
     // response, or are dropped.
-    let mut held_memory = HeldMemory::until_call_end(Arc::clone(memory));
+    let mut held_memory = HeldMemory::new(Arc::clone(memory));
     held_memory.set(encoded.payload_len() + scan.held_bytes());
     node.spawn_with(|node| async move {
         node.state().turns.wait_for_turn(&share).await;
@@ -375,71 +359,6 @@ fn read_in_parts<N: Tasks>(
     let details = move || SlowCallDetails::of_range(&request, None);
     large::answer(node, read, ResponseOrigin::Read, header, reply, details);
 }
-
-pub fn answer_range_stream<N: MaintenanceAccess>(
-    node: &Rc<N>,
-    request: RangeRequest,
-    reply: Box<dyn Reply>,
-) {
-    node.upkeep().measure(ApiMeasurement::RangeBegun);
-    let published = node.published();
-    if let Err(rejected) = check_range_permission(&published.view, &*reply, &request) {
-        return reply.fail(rejected.into());
-    }
-    let share = reply.scheduler_share();
-    let view = published.view.clone();
-    let mut stall_guard = StallGuard::new(&**node, "response");
-    node.spawn_with(|node| async move {
-        let scan = node.run_store_read(move || RangeScan::new(view, &request)).await;
-        let mut scan = match fail_if_damaged_or_rejected(&*node, scan) {
-            Ok(scan) => scan,
-            Err(status) => return reply.fail(status),
-        };
-        let mut stream = reply.stream();
-        let mut credit = Credit::default();
-        loop {
-            let capacity = poll_fn(|context| stream.poll_capacity(context));
-            let capacity = match stall_guard.wait(&*node, capacity).await {
-                Ok(Ok(capacity)) => capacity,
-                Ok(Err(Cancelled)) => return,
-                Err(stalled) => return stream.finish(stalled),
-            };
-            let slice_bytes = limits::RANGE_SLICE_BYTES;
-            node.state().turns.next_part(&share, &mut credit, slice_bytes).await;
-            // What exceeds the client's window waits in memory.
-            let has_memory = node.state().turns.memory().pressure() == MemoryPressure::Low;
-            let piece_bytes =
-                if has_memory { slice_bytes } else { capacity.clamp(4096, slice_bytes) };
-            let read = run_read_step(&*node, scan, move |scan| scan_piece(scan, piece_bytes)).await;
-            let Ok((advanced_scan, (mut piece, step))) = read else {
-                return stream.finish(DAMAGED);
-            };
-            scan = advanced_scan;
-            if let RangeStep::Done(tail) = &step {
-                let tail = range_tail(&*node, &published, tail);
-                tail.encode(&mut piece).expect("invariant: a BytesMut grows as needed");
-            }
-            // A `RangeStreamResponse` has one field, the `RangeResponse`, which is already encoded.
-            stream.send(Encoded::of_field(piece, RANGE_STREAM_RESPONSE_FIELD));
-            if matches!(step, RangeStep::Done(_)) {
-                return stream.finish(Status::OK);
-            }
-        }
-    });
-}
-
-/// Encodes the key-values of the next `RangeStream` message, after space for the head that
-/// [`Encoded::of_field`] fills in.
-fn scan_piece(scan: &mut RangeScan, bytes: usize) -> Checked<(BytesMut, RangeStep)> {
-    // The margin is for the key-value that crosses the limit.
-    let mut piece = BytesMut::with_capacity(bytes + bytes / 4);
-    piece.put_bytes(0, Encoded::FIELD_HEAD_BYTES);
-    let step = scan.step(bytes, &mut piece)?;
-    Ok((piece, step))
-}
-
-/// Protobuf's field number of `RangeStreamResponse.range_response`.
-const RANGE_STREAM_RESPONSE_FIELD: u32 = 1;
 
 /// The fields of a `RangeResponse` that follow its keys.
 fn range_tail<N: StateAccess>(node: &N, published: &Published, tail: &RangeTail) -> RangeResponse {

@@ -16,10 +16,12 @@ mod large;
 pub(crate) mod lease;
 mod lease_listing;
 pub(crate) mod lock;
+mod long_message;
 pub(crate) mod maintenance;
 pub mod migration;
 mod pipe;
 mod queue;
+mod range_stream;
 pub mod reflection;
 pub mod requests;
 mod snapshot;
@@ -107,7 +109,7 @@ fn serve_here<N: ApiNode>(node: &Rc<N>, call: Call) {
     };
     match method {
         Method::Range => kv::range(node, &message, reply),
-        Method::RangeStream => kv::range_stream(node, &message, reply),
+        Method::RangeStream => range_stream::call(node, &message, reply),
         Method::Put => kv::put(node, &message, reply),
         Method::DeleteRange => kv::delete_range(node, &message, reply),
         Method::Txn if cost::is_too_deep_for_cluster(&**node, &message) => {
@@ -228,7 +230,7 @@ pub fn resume_read<N: MaintenanceAccess>(
         }
         (WaitingRead::Range(request, reply), Ok(())) => kv::answer_range(node, request, reply),
         (WaitingRead::RangeStream(request, reply), Ok(())) => {
-            kv::answer_range_stream(node, request, reply)
+            range_stream::answer(node, request, reply)
         }
         (WaitingRead::Txn(request, reply), Ok(())) => txn::answer_read(node, request, reply),
         (WaitingRead::MemberList(reply), Ok(())) => cluster::answer_member_list(node, reply),

@@ -94,7 +94,7 @@ async fn draft_in_turns<N: Tasks>(
 ) -> Result<(TxnRead, Result<ResponseDraft, Rejected>), Status> {
     let turns = &node.state().turns;
     let share = reply.scheduler_share();
-    let mut held_memory = HeldMemory::until_call_end(Arc::clone(turns.memory()));
+    let mut held_memory = HeldMemory::new(Arc::clone(turns.memory()));
     held_memory.set(read.held_bytes());
     while !reply.cancelled() {
         turns.wait_for_turn(&share).await;

@@ -8,7 +8,7 @@ use std::task::ready;
 use bytes::Bytes;
 use http_body_util::BodyExt;
 use hyper::body::{Body as _, Incoming};
-use urd_rpc::fair::{Arrival, HeldMemory, MemoryBudget, Upload, charge_until_dropped};
+use urd_rpc::fair::{Arrival, MemoryBudget, Upload, charge_until_dropped};
 
 use crate::served::BodyFailure;
 
@@ -54,7 +54,7 @@ pub(super) async fn read_whole_body(
         arrival.set_bytes(received_bytes);
     }
     let upload = arrival.finish().inspect(|upload| upload.set_complete(true));
-    Ok((charge_until_dropped(HeldMemory::until_call_end, memory, bytes.into()), upload))
+    Ok((charge_until_dropped(memory, bytes.into()), upload))
 }
 
 /// Reads the rest of a body that is too large. Most clients look at the response only after they have

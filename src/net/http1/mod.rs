@@ -33,7 +33,7 @@ use http::{Request, Response, Uri, Version, header};
 use hyper::body::{Body as _, Frame, Incoming, SizeHint};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
-use urd_rpc::fair::{HeldMemory, charge_until_dropped};
+use urd_rpc::fair::charge_until_dropped;
 use urd_rpc::gateway::{
     ConnectionBacklog, SingleRequestBacklog, body_bytes_max, route_checks_password,
     route_ends_with_input, streams_requests,
@@ -168,7 +168,7 @@ impl<S: Service> Handler<'_, S> {
             // A complete response body leaves the connection idle at once. Only a streamed one
             // keeps it marked busy.
             Body::Whole(bytes) => ResponseBody {
-                body: Body::Whole(charge_until_dropped(HeldMemory::new, memory, bytes)),
+                body: Body::Whole(charge_until_dropped(memory, bytes)),
                 long_chunks: None,
                 busy_guard: None,
             },

@@ -127,7 +127,7 @@ pub(super) async fn serve<S: Service>(
     let mut socket = Socket {
         transport,
         admit_long_wait: is_long_wait(request.uri().path()).then_some(&admit_long_wait),
-        buffer_charge: HeldMemory::until_call_end(Arc::clone(&served.connections.options().memory)),
+        buffer_charge: HeldMemory::new(Arc::clone(&served.connections.options().memory)),
         awaits_only_request: !streams_requests,
         protocol: WebSocketContext::new(Role::Server, Some(config)),
         requests: requests.clone(),

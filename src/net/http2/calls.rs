@@ -82,7 +82,7 @@ impl Calls {
         let memory = &connections.options().memory;
         Rc::new(Self {
             buffers_charge: RefCell::new(HeldMemory::new(Arc::clone(memory))),
-            in_service_charge: RefCell::new(HeldMemory::until_call_end(Arc::clone(memory))),
+            in_service_charge: RefCell::new(HeldMemory::new(Arc::clone(memory))),
             connections,
             control,
             client,

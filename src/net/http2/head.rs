@@ -46,7 +46,8 @@ impl RequestTarget {
     #[inline]
     pub(super) fn retained_bytes(&self, fields: &HeaderFields) -> usize {
         const ORDINARY_TOKEN_BYTES: usize = 128;
-        const HTTP_TASK_BYTES: usize = 4096;
+        /// With the parts of a large response that the gateway queues even under memory pressure.
+        const HTTP_TASK_BYTES: usize = 16 * 1024;
         /// For the watch that such a call opens inside the server. Its task is charged only once it
         /// runs, when a whole burst of calls may have been admitted.
         const INNER_WATCH_BYTES: usize = 2048;

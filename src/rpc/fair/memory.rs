@@ -1,8 +1,9 @@
 //! The budget of memory for the requests and responses of all connections.
 //!
 //! Connections count what they hold. If they hold too much together, each may hold less from then
-//! on ([`MemoryPressure`]), and large reads wait. Large requests wait for their
-//! [admission](super::admission).
+//! on ([`MemoryPressure`]), and a large response is encoded only as fast as its connection takes it.
+//! So it waits for its own client, and never for memory that another may keep. Large requests wait
+//! for their [admission](super::admission).
 //!
 //! The state of connections and streams, and that of watchers, are counted separately. They last as
 //! long as clients like, and would otherwise keep the member under pressure while nothing is in
@@ -28,9 +29,6 @@ pub struct MemoryBudget {
     used_bytes: AtomicUsize,
     /// Bytes reserved for the decoded form of requests: the sum for each [`DecodedPool`].
     decoded_bytes: [AtomicUsize; 3],
-    /// The bytes in `used_bytes` that gRPC calls hold until they end, such as the keys of a sorted
-    /// range.
-    until_call_end_bytes: AtomicUsize,
     /// The state of connections and streams, which is not part of `used_bytes`.
     connection_bytes: AtomicUsize,
     connections: AtomicUsize,
@@ -72,7 +70,6 @@ impl MemoryBudget {
             process_limit_bytes: AtomicU64::new(limit),
             used_bytes: AtomicUsize::new(0),
             decoded_bytes: Default::default(),
-            until_call_end_bytes: AtomicUsize::new(0),
             connection_bytes: AtomicUsize::new(0),
             connections: AtomicUsize::new(0),
             connections_when_full: AtomicUsize::new(usize::MAX),
@@ -130,13 +127,8 @@ impl MemoryBudget {
         }
     }
 
-    /// Whether large reads must pause: the budget is used up, and at least a quarter of it can be
-    /// freed before any call ends. Without the second condition, reads could wait forever for
-    /// memory that they hold themselves.
     pub fn is_exhausted(&self) -> bool {
-        let used = self.used();
-        let budget = self.requests_budget();
-        used >= budget && used.saturating_sub(self.until_call_end_bytes.load(Relaxed)) >= budget / 4
+        self.used() >= self.requests_budget()
     }
 
     /// Bytes that the state of all connections and streams may use. It ignores requests, so that a
@@ -198,7 +190,7 @@ impl MemoryBudget {
         self.admission().waiting()
     }
 
-    /// Number of large reads that are queued for CPU time, or for memory.
+    /// Number of large reads that are queued for their turn.
     pub fn waiting(&self) -> usize {
         self.waiting_reads.load(Relaxed)
     }
@@ -227,10 +219,9 @@ impl Drop for MemoryBudget {
         let counts = [
             self.used(),
             self.decoded_bytes.iter().map(|bytes| bytes.load(Relaxed)).sum(),
-            self.until_call_end_bytes.load(Relaxed),
             self.connections_used(),
         ];
-        debug_assert_eq!(counts, [0; 4], "invariant: the counts of memory return to zero");
+        debug_assert_eq!(counts, [0; 3], "invariant: the counts of memory return to zero");
     }
 }
 
@@ -244,24 +235,15 @@ pub struct HeldMemory {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Holder {
-    Buffer,
-    Call,
+    Requests,
     Connection,
     Streams,
 }
 
 impl HeldMemory {
-    /// Only for the unsent responses of an open connection. They are sure to be freed, because they
-    /// are sent or their stalled stream is reset. Large reads wait for that, so use
-    /// [`HeldMemory::until_call_end`] for all others.
+    /// Tracks memory in the budget for requests and responses.
     pub fn new(memory: Arc<MemoryBudget>) -> Self {
-        Self { memory, charged_bytes: 0, holder: Holder::Buffer }
-    }
-
-    /// Tracks memory that a call may keep until it ends, such as the keys of a sorted range, or the
-    /// events that wait for a watch that is not read.
-    pub fn until_call_end(memory: Arc<MemoryBudget>) -> Self {
-        Self { memory, charged_bytes: 0, holder: Holder::Call }
+        Self { memory, charged_bytes: 0, holder: Holder::Requests }
     }
 
     /// Counts an open connection, whose state has `bytes` bytes.
@@ -294,13 +276,10 @@ impl HeldMemory {
             return;
         }
         match self.holder {
-            Holder::Buffer | Holder::Call => &self.memory.used_bytes,
+            Holder::Requests => &self.memory.used_bytes,
             Holder::Connection | Holder::Streams => &self.memory.connection_bytes,
         }
         .fetch_add(change, Relaxed);
-        if self.holder == Holder::Call {
-            self.memory.until_call_end_bytes.fetch_add(change, Relaxed);
-        }
     }
 }
 
@@ -314,8 +293,7 @@ impl Drop for HeldMemory {
 }
 
 /// A reservation of memory for a decoded request, released on drop. It does not count in
-/// [`MemoryBudget::used`]: large reads pause while that is too high, so a read could wait forever
-/// for the memory that its request holds.
+/// [`MemoryBudget::used`], because its pools have limits of their own.
 #[derive(Debug)]
 pub struct Decoded {
     memory: Arc<MemoryBudget>,
@@ -351,16 +329,12 @@ impl Drop for Decoded {
 pub const CHARGED_BYTES_MIN: usize = 64 * 1024;
 
 /// Charges the bytes of a large message to the memory budget, until the returned `Bytes` and its
-/// clones are dropped. `holder` is a constructor of [`HeldMemory`].
-pub fn charge_until_dropped(
-    holder: fn(Arc<MemoryBudget>) -> HeldMemory,
-    memory: &Arc<MemoryBudget>,
-    bytes: Bytes,
-) -> Bytes {
+/// clones are dropped.
+pub fn charge_until_dropped(memory: &Arc<MemoryBudget>, bytes: Bytes) -> Bytes {
     if bytes.len() < CHARGED_BYTES_MIN {
         return bytes;
     }
-    let mut memory_charge = holder(Arc::clone(memory));
+    let mut memory_charge = HeldMemory::new(Arc::clone(memory));
     memory_charge.set(bytes.len());
     Bytes::from_owner(HeldBytes { bytes, _memory_charge: memory_charge })
 }
@@ -383,19 +357,6 @@ mod tests {
     use super::*;
 
     const MIB: usize = 1 << 20;
-
-    #[test]
-    fn calls_that_wait_for_turns_cannot_stop_them() {
-        let memory = Arc::new(MemoryBudget::new(16 * MIB as u64));
-        let mut call = HeldMemory::until_call_end(Arc::clone(&memory));
-        call.set(5 * MIB);
-        assert!(!memory.is_exhausted());
-        let mut responses = HeldMemory::new(Arc::clone(&memory));
-        responses.set(MIB);
-        assert!(memory.is_exhausted());
-        drop((call, responses));
-        assert_eq!((memory.used(), memory.until_call_end_bytes.load(Relaxed)), (0, 0));
-    }
 
     #[test]
     fn a_large_transaction_is_admitted_whenever_a_small_one_is() {
@@ -447,13 +408,13 @@ mod tests {
     #[test]
     fn a_response_counts_until_its_last_part_is_dropped() {
         let memory = Arc::new(MemoryBudget::new(1 << 40));
-        let mut response = charge_until_dropped(HeldMemory::new, &memory, vec![7; MIB].into());
+        let mut response = charge_until_dropped(&memory, vec![7; MIB].into());
         let part = response.split_to(100);
         drop(response);
         assert_eq!((memory.used(), &part[..]), (MIB, &[7; 100][..]));
         drop(part);
         assert_eq!(memory.used(), 0);
-        let small = charge_until_dropped(HeldMemory::new, &memory, Bytes::from_static(b"small"));
+        let small = charge_until_dropped(&memory, Bytes::from_static(b"small"));
         assert_eq!((memory.used(), &small[..]), (0, &b"small"[..]));
     }
 

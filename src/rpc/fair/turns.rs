@@ -36,7 +36,6 @@ impl Turns {
         Self { memory, waiting_reads: RefCell::default(), read_queued: Signal::default() }
     }
 
-    /// The memory budget. No large read gets a turn while the budget is exhausted.
     pub fn memory(&self) -> &Arc<MemoryBudget> {
         &self.memory
     }
@@ -56,7 +55,7 @@ impl Turns {
     /// `bytes`, or less if other tasks wait. If none waits, one turn covers several parts, because
     /// queuing for a turn costs as much as encoding 100 KB.
     pub async fn next_part(&self, share: &Share, credit: &mut Credit, bytes: usize) -> usize {
-        let is_contended = || !self.waiting_reads.borrow().is_empty() || self.memory.is_exhausted();
+        let is_contended = || !self.waiting_reads.borrow().is_empty();
         if credit.bytes_left < bytes || is_contended() {
             self.wait_for_turn(share).await;
             credit.bytes_left = TURN_BYTES;
@@ -69,10 +68,9 @@ impl Turns {
         bytes
     }
 
-    /// Gives a turn to the next waiting large read. False if none waits, or if the memory budget is
-    /// exhausted.
+    /// Gives a turn to the next waiting large read. False if none waits.
     pub fn grant(&self) -> bool {
-        while !self.memory.is_exhausted() {
+        loop {
             let next = self.waiting_reads.borrow_mut().pop();
             let Some(grant) = next else { return false };
             self.memory.remove_waiting_read();
@@ -81,7 +79,6 @@ impl Turns {
                 return true;
             }
         }
-        false
     }
 
     /// Waits until a large read is queued for a turn. Only one task may call this, since only one
@@ -167,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn turns_wait_for_memory() {
+    fn turns_do_not_wait_for_memory() {
         let memory = Arc::new(MemoryBudget::new(4 << 20));
         let turns = Turns::new(Arc::clone(&memory));
         let context = &mut Context::from_waker(Waker::noop());
@@ -176,8 +173,6 @@ mod tests {
         let share = share(1);
         let mut waits = pin!(turns.wait_for_turn(&share));
         assert!(waits.as_mut().poll(context).is_pending());
-        assert!(!turns.grant());
-        held.set(0);
         assert!(turns.grant() && waits.as_mut().poll(context).is_ready());
     }
 }

@@ -95,7 +95,7 @@ pub struct Arrival {
 
 impl Arrival {
     pub fn new(memory: &Arc<MemoryBudget>) -> Self {
-        let charge = HeldMemory::until_call_end(Arc::clone(memory));
+        let charge = HeldMemory::new(Arc::clone(memory));
         Self { memory: Arc::clone(memory), bytes: 0, charge, upload: None }
     }
 

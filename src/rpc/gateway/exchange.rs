@@ -157,7 +157,7 @@ impl Exchange {
             self.new_json_writer(message.len()).write(&message, &mut json)?;
         }
         json.extend_from_slice(json_suffix);
-        Ok(charge_until_dropped(HeldMemory::new, &self.memory, json.into()))
+        Ok(charge_until_dropped(&self.memory, json.into()))
     }
 
     fn new_json_writer(&self, message_bytes: usize) -> JsonWriter {
@@ -183,7 +183,7 @@ impl Exchange {
             "invariant: a message has its announced length"
         );
         state.announced_bytes = state.announced_bytes.saturating_sub(json.len());
-        Ok(charge_until_dropped(HeldMemory::new, &self.memory, json.into()))
+        Ok(charge_until_dropped(&self.memory, json.into()))
     }
 
     fn is_stream(&self) -> bool {
@@ -224,7 +224,7 @@ impl GatewayReply {
         }
         self.begin_large_message(message.len());
         self.preview_part(&message);
-        self.send_part(charge_until_dropped(HeldMemory::new, &self.exchange.memory, message));
+        self.send_part(charge_until_dropped(&self.exchange.memory, message));
     }
 
     fn begin_large_message(&mut self, message_bytes: usize) {
@@ -360,7 +360,7 @@ impl ReplyStream for GatewayReply {
         }
         // Collect the parts of a small message, to convert it to JSON at once. A large one is
         // converted part by part.
-        let mut memory_charge = HeldMemory::until_call_end(Arc::clone(&self.exchange.memory));
+        let mut memory_charge = HeldMemory::new(Arc::clone(&self.exchange.memory));
         memory_charge.set(message_bytes);
         self.collected_response = Some(SmallMessage {
             bytes: BytesMut::with_capacity(message_bytes),

@@ -7,7 +7,7 @@ use prost::Message;
 use urd_base::ids::Revision;
 use urd_proto::etcdserverpb::WatchResponse;
 use urd_rpc::encoded::Encoded;
-use urd_rpc::fair::{CHARGED_BYTES_MIN, HeldMemory, charge_until_dropped};
+use urd_rpc::fair::{CHARGED_BYTES_MIN, charge_until_dropped};
 use urd_store::watch::{EventField, WatchedChange};
 use urd_store::{Checked, View};
 
@@ -68,8 +68,7 @@ impl EventBuffer {
         let own_bytes = if bytes.len() >= CHARGED_BYTES_MIN { bytes.len() } else { 0 };
         let charged_bytes = size_of::<SharedEvents>() + bytes.capacity() - own_bytes;
         ledger.add(charged_bytes);
-        let bytes =
-            charge_until_dropped(HeldMemory::until_call_end, ledger.memory(), bytes.freeze());
+        let bytes = charge_until_dropped(ledger.memory(), bytes.freeze());
         Rc::new(SharedEvents { bytes, count, revision, charged_bytes, ledger: ledger.clone() })
     }
 }

@@ -120,7 +120,7 @@ impl WatchHub {
             progress_requests: BTreeSet::new(),
             fragment_bytes,
             outbox_bytes_max: usize::MAX,
-            ledger: Ledger::new(HeldMemory::until_call_end, &memory),
+            ledger: Ledger::new(HeldMemory::new, &memory),
             watcher_memory: WatcherMemory::new(memory),
             header: ResponseHeader::default(),
             events_sent: 0,
@@ -135,7 +135,7 @@ impl WatchHub {
     /// Charges watchers and their responses to `memory`. Call it before the first stream opens.
     pub fn count_in(&mut self, memory: Arc<MemoryBudget>) {
         assert!(self.streams.is_empty(), "invariant: everything is charged to one budget");
-        self.ledger = Ledger::new(HeldMemory::until_call_end, &memory);
+        self.ledger = Ledger::new(HeldMemory::new, &memory);
         self.watcher_memory = WatcherMemory::new(memory);
     }
 

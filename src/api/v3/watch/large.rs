@@ -14,7 +14,7 @@ use std::sync::Arc;
 use bytes::{Buf, Bytes, BytesMut};
 use prost::Message;
 use urd_proto::etcdserverpb::WatchResponse;
-use urd_rpc::fair::{HeldMemory, MemoryBudget, MemoryPressure, charge_until_dropped};
+use urd_rpc::fair::{MemoryBudget, MemoryPressure, charge_until_dropped};
 use urd_store::watch::{CHANGE_COST_BYTES, ChangeSpan, EventField, WatchPosition, walk_span};
 use urd_store::{Checked, View};
 
@@ -188,18 +188,14 @@ impl LargeRevision {
                     self.offset_in_next_event = skipped_bytes + taken_bytes;
                     return ControlFlow::Break(());
                 }
-                self.event_rest = charge_until_dropped(
-                    HeldMemory::until_call_end,
-                    memory,
-                    encoded_event.freeze(),
-                );
+                self.event_rest = charge_until_dropped(memory, encoded_event.freeze());
                 self.event_rest.advance(skipped_bytes + taken_bytes);
                 ControlFlow::Continue(())
             })
         })?;
         self.next_to_encode =
             stopped_at.unwrap_or(WatchPosition::first_of(self.span.revision().next()));
-        Ok(charge_until_dropped(HeldMemory::new, memory, part.freeze()))
+        Ok(charge_until_dropped(memory, part.freeze()))
     }
 }
 

@@ -69,17 +69,15 @@ pub(in crate::v3::watch) async fn send<N: Tasks>(
             stream.preview_part(&head);
             let mut preview = large.clone();
             while preview.unsent_bytes > 0 {
-                let capacity = wait_for_capacity(node, stream, &mut preview).await?;
                 let part;
-                (preview, part) = next_part(node, preview, capacity, share, &mut credit).await?;
+                (preview, part) = next_part(node, stream, preview, share, &mut credit).await?;
                 stream.preview_part(&part);
             }
         }
         stream.send_part(head);
         while large.unsent_bytes > 0 {
-            let capacity = wait_for_capacity(node, stream, &mut large).await?;
             let part;
-            (large, part) = next_part(node, large, capacity, share, &mut credit).await?;
+            (large, part) = next_part(node, stream, large, share, &mut credit).await?;
             if !part.is_empty() {
                 hub.borrow_mut().streams[stream_id].sent_bytes += part.len();
                 stream.send_part(part);
@@ -90,22 +88,27 @@ pub(in crate::v3::watch) async fn send<N: Tasks>(
     Ok(())
 }
 
-/// Encodes about `capacity` more bytes of the response, in the stream's turn.
+/// Encodes about as much of the response as the client can take, in the stream's turn.
 async fn next_part<N: Tasks>(
     node: &N,
-    large: Box<LargeRevision>,
-    capacity: usize,
+    stream: &mut dyn ReplyStream,
+    mut large: Box<LargeRevision>,
     share: &Share,
     credit: &mut Credit,
-) -> Result<(Box<LargeRevision>, Bytes), Status> {
+) -> Result<(Box<LargeRevision>, Bytes), WatchStreamEnd> {
     let turns = &node.state().turns;
     let memory = Arc::clone(turns.memory());
-    let bytes_min = match memory.pressure() {
-        MemoryPressure::Low => PART_BYTES_MIN,
-        MemoryPressure::High | MemoryPressure::Severe => SCARCE_PART_BYTES_MIN,
+    let part_bytes = |capacity: usize| {
+        let bytes_min = match memory.pressure() {
+            MemoryPressure::Low => PART_BYTES_MIN,
+            MemoryPressure::High | MemoryPressure::Severe => SCARCE_PART_BYTES_MIN,
+        };
+        capacity.clamp(bytes_min, limits::RANGE_SLICE_BYTES)
     };
-    let bytes = capacity.clamp(bytes_min, limits::RANGE_SLICE_BYTES);
-    let bytes = turns.next_part(share, credit, bytes).await;
+    let wanted_bytes = part_bytes(wait_for_capacity(node, stream, &mut large).await?);
+    let granted_bytes = turns.next_part(share, credit, wanted_bytes).await;
+    // Other streams may have filled the connection, or the memory budget, in the meantime.
+    let bytes = part_bytes(wait_for_capacity(node, stream, &mut large).await?).min(granted_bytes);
     let (large, part) =
         run_read_step(node, large, move |large| large.next_part(bytes, &memory)).await?;
     if part.is_empty() {

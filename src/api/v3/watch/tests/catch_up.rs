@@ -187,31 +187,6 @@ fn stalled_streams_are_charged_and_hold_little_under_pressure() {
     assert_eq!(world.hub.ledger.sum(), 0);
 }
 
-/// Nothing resets a stream that has no unsent bytes, so a read that waited for its outbox would wait
-/// for ever.
-#[test]
-fn stalled_streams_never_pause_large_reads() {
-    for value_bytes in [10_000, 100_000] {
-        let mut world = World::new();
-        let memory = Arc::new(MemoryBudget::new(16 << 20));
-        world.hub = WatchHub::new(1 << 20);
-        world.hub.count_in(Arc::clone(&memory));
-        for nth in 0..40 {
-            let stream = world.hub.open();
-            world.watch(stream, on(&nth.to_string(), ""));
-        }
-        for nth in 0..200 {
-            let view =
-                world.apply(&[Command::Put(put_request((nth % 40).to_string(), value_bytes))]);
-            while !world.hub.step(&view).unwrap() {}
-        }
-        assert!(memory.used() > memory.budget() / 4, "{}", memory.used());
-        let mut waiting_calls = HeldMemory::until_call_end(Arc::clone(&memory));
-        waiting_calls.set(memory.budget());
-        assert!(!memory.is_exhausted(), "{value_bytes}");
-    }
-}
-
 #[test]
 fn watchers_are_limited_by_memory_but_a_modest_stream_still_gets_one() {
     let mut world = World::new();

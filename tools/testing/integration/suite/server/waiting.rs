@@ -14,7 +14,7 @@ use urd_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use urd_proto::etcdserverpb::request_op::Request;
 use urd_proto::v3electionpb::{CampaignRequest, LeaderRequest, LeaderResponse};
 
-use super::large_responses::{call, connect};
+use super::large_responses::{begin, call, connect};
 use crate::auth::fixture::{PASSWORD, add_role, add_user, do_it, give_role};
 use crate::harness::grpc::{get_request, prefix_request, put_request};
 use crate::harness::http::{self, RawRequest};
@@ -174,7 +174,7 @@ async fn a_heavy_transaction_does_not_wait_long_for_those_that_are_never_read() 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn observers_of_long_values_wait_for_memory_and_miss_none() {
+async fn observers_of_long_values_miss_none_beside_stalled_ones() {
     const SIZES: [usize; 6] = [300_000, 10, 3000, 60_000, 300_000, 20_000];
     if only_urd("etcd has no memory limit") {
         return;
@@ -218,6 +218,49 @@ async fn observers_of_long_values_wait_for_memory_and_miss_none() {
     }
     let used = process::anonymous_bytes(server.pid());
     assert!(used < 128 << 20, "{:.0} MiB", process::mib(used));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn unread_long_values_never_use_up_the_budget_and_others_get_theirs_whole() {
+    if only_urd("etcd has no memory limit") {
+        return;
+    }
+    const OBSERVE: &str = "/v3electionpb.Election/Observe";
+    const LEADER: &str = "/v3electionpb.Election/Leader";
+    const RANGE_STREAM: &str = "/etcdserverpb.KV/RangeStream";
+    let server = launch().start();
+    let endpoint = server.endpoint();
+    let mut client = Client::connect(&endpoint).await;
+    let value: Vec<u8> = (0..500_000).map(|nth| (nth % 251) as u8).collect();
+    for key in ["e/1", "e/2"] {
+        client.put(put_request(key, &value)).await.expect("a put");
+    }
+    let name = LeaderRequest { name: "e".into() };
+    let list = prefix_request("e/");
+    let requests = [
+        (OBSERVE, prost::Message::encode_to_vec(&name)),
+        (LEADER, prost::Message::encode_to_vec(&name)),
+        (RANGE_STREAM, prost::Message::encode_to_vec(&list)),
+    ];
+    let mut unread = Vec::new();
+    for (path, request) in requests.iter().cycle().take(150) {
+        let mut body = begin(&endpoint, path, request, 65_535).await;
+        body.data().await.expect("the start of a message").expect("no reset");
+        unread.push(body);
+    }
+    let held = http::metric(&endpoint, "urd_memory_requests_bytes");
+    let budget = http::metric(&endpoint, "urd_memory_requests_limit_bytes");
+    assert!(held > budget / 4.0 && held < budget, "{held} of {budget} bytes");
+
+    let leader: LeaderResponse = client.call(LEADER, name.clone()).await.expect("a leader");
+    assert!(leader.kv.as_ref().is_some_and(|kv| kv.value == value));
+    let observing = client.converse(OBSERVE, tokio_stream::once(name));
+    let mut leaders: Streaming<LeaderResponse> = observing.await.expect("a stream");
+    assert!(leaders.message().await.expect("news") == Some(leader));
+    let pieces: Vec<pb::RangeStreamResponse> =
+        client.collect(RANGE_STREAM, list.clone()).await.expect("a range");
+    let streamed = pieces.into_iter().filter_map(|it| it.range_response).flat_map(|it| it.kvs);
+    assert!(streamed.eq(client.range(list).await.expect("a range").kvs));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
