@@ -50,10 +50,9 @@ const TINY_ENTRY_BYTES: usize = 64;
 const OVERHEAD_BYTES_MAX: usize =
     3 * format::FRAME_HEADER_BYTES + format::WRITE_HEAD_BYTES + HARD_STATE_BYTES_MAX;
 
-/// Bytes of zeros that go to the next segment for each byte that is appended. Zeros at the disk's
-/// full speed would delay the appends, on all members at once. At this pace, the next segment is
-/// ready when half of the current one is used.
-const FILL_PACE: u32 = 2;
+/// The next segment gets its zeros while `1 / FILL_PACE` of the current one is used. Zeros at the
+/// disk's full speed would delay the appends, on all members at once.
+const FILL_PACE: u64 = 2;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Recovered {
@@ -112,8 +111,10 @@ struct Files<F> {
     ready: Option<ReadySegment<F>>,
     /// The next segment, while it waits for more zeros.
     filling: Option<FillingFile<F>>,
-    /// Whether an append has not fitted since the current segment began.
-    is_next_awaited: Cell<bool>,
+    /// The largest write that has not fitted since the current segment began, or 0.
+    awaited_bytes: Cell<usize>,
+    /// Ready segments that were too small for an awaited write, and have a successor.
+    outgrown: Vec<ReadySegment<F>>,
     /// Files of trimmed segments, kept for reuse as new segments.
     spares: Vec<SegmentId>,
     to_recycle: Vec<Trimmed>,
@@ -128,7 +129,8 @@ impl<F> Default for Files<F> {
         Files {
             ready: None,
             filling: None,
-            is_next_awaited: Cell::new(false),
+            awaited_bytes: Cell::new(0),
+            outgrown: Vec::new(),
             spares: Vec::new(),
             to_recycle: Vec::new(),
             to_close: Vec::new(),
@@ -264,7 +266,7 @@ impl<D: Disk> Log<D> {
     /// and repeated crashes do not fill the disk with segments. On a full disk it is smaller still,
     /// so that a member can at least start and vote.
     async fn make_opening_segment(&mut self) -> Result<ReadySegment<D::File>, OpenError> {
-        let bytes = options::OPENING_BYTES.min(self.options.segment_bytes);
+        let bytes = self.options.opening_bytes(self.disk.block_bytes());
         let header = SegmentHeader { bytes, ..self.next_header() };
         match segment::make(&self.disk, header).await {
             Err(error) if error.is_full() => {}
@@ -317,11 +319,8 @@ impl<D: Disk> Log<D> {
     /// Size limit of one append, in which each entry counts with its payload plus
     /// [`crate::ENTRY_BYTES`].
     pub fn append_bytes_max(&self) -> usize {
-        let block = self.disk.block_bytes();
-        let usable = (self.options.segment_bytes - format::first_write_offset(block)) as usize;
-        let reserved = options::reserve_bytes(self.options.segment_bytes, block);
-        // Leave space for the frames that the first write of a segment has besides its entries.
-        usable - reserved - OVERHEAD_BYTES_MAX - format::frame_bytes(format::START_BYTES)
+        options::write_bytes_max(self.options.segment_bytes, self.disk.block_bytes())
+            - OVERHEAD_BYTES_MAX
     }
 
     /// From now on, a write that finds the disk full does not fail, but waits for
@@ -484,12 +483,12 @@ impl<D: Disk> Log<D> {
     /// already or none is needed. Run it, and pass its result to [`Log::finish_preparation`].
     /// Cheap: call this after every append, trim and finished job.
     pub fn prepare(&mut self) -> Option<PrepareSegment<D>> {
-        let fill_target = self.fill_target();
         let next_needs_work = match &self.files.filling {
-            Some(filling) => filling.filled_bytes < fill_target,
-            None => self.files.ready.is_none(),
+            Some(filling) => filling.filled_bytes < self.fill_target(filling.header.bytes),
+            None => !self.is_next_ready_for(self.files.awaited_bytes.get()),
         };
         let has_work = next_needs_work
+            || !self.files.outgrown.is_empty()
             || !self.files.to_recycle.is_empty()
             || !self.files.to_close.is_empty()
             || !self.retained.released.is_empty()
@@ -502,33 +501,56 @@ impl<D: Disk> Log<D> {
             self.files.to_recycle.is_sorted_by_key(|trimmed| trimmed.header.id),
             "invariant: the oldest segment is recycled first, so that a crash leaves no gap"
         );
-        let next = match self.files.filling.take() {
-            Some(filling) => Some(NextSegment::Filling(filling)),
-            None if next_needs_work => Some(NextSegment::Planned(self.next_header())),
-            None => None,
+        let (next, next_bytes) = match self.files.filling.take() {
+            Some(filling @ FillingFile { header, .. }) => {
+                (Some(NextSegment::Filling(filling)), header.bytes)
+            }
+            None if next_needs_work => {
+                let header = SegmentHeader { bytes: self.next_bytes(), ..self.next_header() };
+                (Some(NextSegment::Planned(header)), header.bytes)
+            }
+            None => (None, 0),
         };
         Some(PrepareSegment {
             disk: self.disk.clone(),
             to_close: std::mem::take(&mut self.files.to_close),
+            outgrown: std::mem::take(&mut self.files.outgrown),
             to_recycle: std::mem::take(&mut self.files.to_recycle),
             released: std::mem::take(&mut self.retained.released),
             spares: std::mem::take(&mut self.files.spares),
             next,
-            fill_target,
+            fill_target: self.fill_target(next_bytes),
             measures_space: std::mem::take(&mut self.retained.needs_free_bytes),
             segment_bytes: self.options.segment_bytes,
         })
     }
 
-    /// The offset up to which the next segment should have zeros by now; see [`FILL_PACE`]. It is
-    /// the whole segment if an append waits for it, or if the current one is smaller than usual.
-    fn fill_target(&self) -> u32 {
-        let tail = self.tail();
-        let full_bytes = self.options.segment_bytes;
-        if self.files.is_next_awaited.get() || tail.header.bytes < full_bytes {
-            return full_bytes;
+    /// The size for a new segment. It is the full size, and so that of the spares, once an earlier
+    /// segment has had it.
+    fn next_bytes(&self) -> u32 {
+        let SegmentHeader { bytes, block_bytes, .. } = self.tail().header;
+        let grown = self.options.bytes_after(bytes, block_bytes);
+        let fits = self.files.awaited_bytes.get() <= options::write_bytes_max(grown, block_bytes);
+        if fits { grown } else { self.options.segment_bytes }
+    }
+
+    /// Whether the next segment is ready, and takes a write of `bytes`.
+    fn is_next_ready_for(&self, bytes: usize) -> bool {
+        self.files.ready.as_ref().is_some_and(|ReadySegment { header, .. }| {
+            header.bytes == self.options.segment_bytes
+                || bytes <= options::write_bytes_max(header.bytes, header.block_bytes)
+        })
+    }
+
+    /// The offset up to which a next segment of `next_bytes` should have zeros by now; see
+    /// [`FILL_PACE`]. It is the whole segment if an append waits for it.
+    fn fill_target(&self, next_bytes: u32) -> u32 {
+        if self.files.awaited_bytes.get() > 0 {
+            return next_bytes;
         }
-        tail.end.saturating_mul(FILL_PACE).min(full_bytes)
+        let Segment { end, header, .. } = self.tail();
+        let target = u64::from(next_bytes) * FILL_PACE * u64::from(*end) / u64::from(header.bytes);
+        u32::try_from(target).unwrap_or(u32::MAX).min(next_bytes)
     }
 
     /// Takes the result of a [`PrepareSegment`]. After an error, appends continue while the current
@@ -539,7 +561,9 @@ impl<D: Disk> Log<D> {
         debug_assert!(self.files.is_preparing, "invariant: this log has begun the work");
         self.files.is_preparing = false;
         match next {
-            Some(NextSegment::Ready(ready)) => self.files.ready = Some(ready),
+            Some(NextSegment::Ready(ready)) => {
+                self.files.outgrown.extend(self.files.ready.replace(ready));
+            }
             Some(NextSegment::Filling(filling)) => self.files.filling = Some(filling),
             Some(NextSegment::Planned(_)) | None => {}
         }
@@ -579,9 +603,10 @@ impl<D: Disk> Log<D> {
             Err(error) if tolerates_full_disk && error.is_full() => {}
             written => written?,
         }
-        let ready = self.files.ready.take().map(|ready| ready.file);
+        let ready = self.files.outgrown.drain(..).chain(self.files.ready.take());
+        let ready = ready.map(|ready| ready.file);
         let files = self.segments.iter_mut().filter_map(|segment| segment.file.take());
-        for file in ready.into_iter().chain(files).chain(self.files.to_close.drain(..)) {
+        for file in ready.chain(files).chain(self.files.to_close.drain(..)) {
             segment::close(&self.disk, file).await?;
         }
         if let Some(filling) = self.files.filling.take() {

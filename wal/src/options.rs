@@ -10,13 +10,13 @@ const SEGMENT_BYTES_MAX: u32 = 1 << 30;
 /// Fewest disk blocks in a log segment, so that an entry of half the segment's size fits despite
 /// headers and reserved space.
 const SEGMENT_BLOCKS_MIN: u32 = 16;
-/// Size of the segment that is created when the log is opened, unless the configured size is
-/// smaller.
-pub(crate) const OPENING_BYTES: u32 = 4 << 20;
+/// After an opening, each segment is this many times as large as the one before, until they have
+/// their full size. So a start writes few zeros, and a load never waits for many.
+const GROWTH: u32 = 4;
 
 #[derive(Clone, Copy, Debug)]
 pub struct LogOptions {
-    /// Size of new segments. Existing ones keep their size.
+    /// Full size of new segments. Existing ones keep their size.
     pub segment_bytes: u32,
     /// A secret random seed for the log's checksums, so that a client cannot craft a value that
     /// recovery takes for a log record. It must be new each time the log is opened. A simulator
@@ -46,6 +46,19 @@ impl LogOptions {
         )))
     }
 
+    /// The size of the segment that an opening makes.
+    pub(crate) fn opening_bytes(&self, block_bytes: u32) -> u32 {
+        (self.segment_bytes / GROWTH.pow(2))
+            .next_multiple_of(block_bytes)
+            .max(segment_bytes_min(block_bytes))
+    }
+
+    /// The size of the segment that follows one of `bytes`.
+    pub(crate) fn bytes_after(&self, bytes: u32, block_bytes: u32) -> u32 {
+        let grown = bytes.max(self.opening_bytes(block_bytes)).saturating_mul(GROWTH);
+        grown.min(self.segment_bytes)
+    }
+
     pub(crate) fn header(&self, id: SegmentId, block_bytes: u32) -> SegmentHeader {
         SegmentHeader { id, block_bytes, bytes: self.segment_bytes, salt: mix(self.salt, id.0) }
     }
@@ -65,4 +78,10 @@ fn mix(salt: u64, id: u64) -> u32 {
 pub(crate) fn reserve_bytes(segment_bytes: u32, block_bytes: u32) -> usize {
     let least = 4 * block_bytes as usize;
     format::padded((segment_bytes as usize / 16).min(256 << 10), block_bytes).max(least)
+}
+
+/// The size limit of the first write of a segment with `segment_bytes`, without its start frame.
+pub(crate) fn write_bytes_max(segment_bytes: u32, block_bytes: u32) -> usize {
+    let usable = (segment_bytes - format::first_write_offset(block_bytes)) as usize;
+    usable - reserve_bytes(segment_bytes, block_bytes) - format::frame_bytes(format::START_BYTES)
 }

@@ -315,6 +315,8 @@ pub struct PrepareSegment<D: Disk> {
     pub(crate) disk: D,
     /// Segment files to close, because their last write has completed.
     pub(crate) to_close: Vec<Rc<D::File>>,
+    /// Segments without a write that are to be removed.
+    pub(crate) outgrown: Vec<ReadySegment<D::File>>,
     /// Trimmed segments to recycle or remove, oldest first.
     pub(crate) to_recycle: Vec<Trimmed>,
     /// Retained segments that are no longer needed. Each is a spare once `to_recycle` is empty.
@@ -357,6 +359,11 @@ impl<D: Disk> PrepareSegment<D> {
         for file in self.to_close.drain(..) {
             close(&self.disk, file).await?;
         }
+        for ReadySegment { header, file } in self.outgrown.drain(..) {
+            close(&self.disk, file).await?;
+            // After an error, the next `Log::open` removes the file.
+            self.disk.remove(&segment_name(header.id)).await.ok();
+        }
         if !self.to_recycle.is_empty() {
             self.recycle().await?;
         }
@@ -379,7 +386,7 @@ impl<D: Disk> PrepareSegment<D> {
         let disk = &self.disk;
         let filling = match next {
             NextSegment::Planned(header) => {
-                if let Some(spare) = self.spares.pop() {
+                if let Some(spare) = self.spares.pop_if(|_| header.bytes == self.segment_bytes) {
                     RarePath::ReusedSegment.mark_test_coverage();
                     let name = spare_name(spare);
                     let reuse = make_segment_of(disk, &name, header);

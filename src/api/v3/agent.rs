@@ -20,6 +20,7 @@ use urd_proto::etcdserverpb::{
     WatchResponse,
 };
 use urd_rpc::call::{Call, Credentials};
+use urd_rpc::fair::Share;
 use urd_rpc::method::Method;
 use urd_rpc::reply::{Proven, Reply, unless_cancelled};
 use urd_rpc::status::{CANCELLED, Code, Status};
@@ -156,17 +157,23 @@ impl<N: ApiNode> QueueAgent<N> {
         watch.next().await
     }
 
-    /// A shard passes on a few long messages at a time. No call keeps its turn while it waits for its
-    /// client.
+    /// A shard passes on a few long messages at a time, while it has memory. No call keeps its turn
+    /// while it waits for its client.
     async fn turn_for_long_message(
         &self,
         bytes: usize,
         ready: &impl AsyncFn() -> Result<(), Status>,
     ) -> Result<SemaphorePermit<'_>, Status> {
+        let state = self.node.state();
+        let share = Share { user: None, connection: self.credentials.client.connection };
         loop {
             ready().await?;
-            let place = self.node.state().memory.reserve_long_message(bytes).await;
-            if let Some(outcome) = poll_once(ready()).await {
+            let place = state.memory.reserve_long_message(bytes).await;
+            if state.turns.memory().is_exhausted() {
+                // The places are taken in order, so waiting with one would undo the fairness of turns.
+                drop(place);
+                state.turns.wait_for_turn(&share).await;
+            } else if let Some(outcome) = poll_once(ready()).await {
                 return outcome.map(|()| place);
             }
         }

@@ -36,6 +36,7 @@ impl Turns {
         Self { memory, waiting_reads: RefCell::default(), read_queued: Signal::default() }
     }
 
+    /// The memory budget. No large read gets a turn while the budget is exhausted.
     pub fn memory(&self) -> &Arc<MemoryBudget> {
         &self.memory
     }
@@ -55,7 +56,7 @@ impl Turns {
     /// `bytes`, or less if other tasks wait. If none waits, one turn covers several parts, because
     /// queuing for a turn costs as much as encoding 100 KB.
     pub async fn next_part(&self, share: &Share, credit: &mut Credit, bytes: usize) -> usize {
-        let is_contended = || !self.waiting_reads.borrow().is_empty();
+        let is_contended = || !self.waiting_reads.borrow().is_empty() || self.memory.is_exhausted();
         if credit.bytes_left < bytes || is_contended() {
             self.wait_for_turn(share).await;
             credit.bytes_left = TURN_BYTES;
@@ -68,9 +69,10 @@ impl Turns {
         bytes
     }
 
-    /// Gives a turn to the next waiting large read. False if none waits.
+    /// Gives a turn to the next waiting large read. False if none waits, or if the memory budget is
+    /// exhausted.
     pub fn grant(&self) -> bool {
-        loop {
+        while !self.memory.is_exhausted() {
             let next = self.waiting_reads.borrow_mut().pop();
             let Some(grant) = next else { return false };
             self.memory.remove_waiting_read();
@@ -79,6 +81,7 @@ impl Turns {
                 return true;
             }
         }
+        false
     }
 
     /// Waits until a large read is queued for a turn. Only one task may call this, since only one
@@ -164,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn turns_do_not_wait_for_memory() {
+    fn turns_wait_for_memory() {
         let memory = Arc::new(MemoryBudget::new(4 << 20));
         let turns = Turns::new(Arc::clone(&memory));
         let context = &mut Context::from_waker(Waker::noop());
@@ -173,6 +176,8 @@ mod tests {
         let share = share(1);
         let mut waits = pin!(turns.wait_for_turn(&share));
         assert!(waits.as_mut().poll(context).is_pending());
+        assert!(!turns.grant());
+        held.set(0);
         assert!(turns.grant() && waits.as_mut().poll(context).is_ready());
     }
 }

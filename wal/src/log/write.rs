@@ -23,8 +23,11 @@ impl<D: Disk> Log<D> {
         let tail = self.tail();
         let padded = format::padded(bytes, tail.header.block_bytes);
         let free = tail.free_bytes();
-        if self.files.ready.is_some() {
-            return Ok(if padded <= free { Target::Tail } else { Target::Next });
+        if self.files.ready.is_some() && padded <= free {
+            return Ok(Target::Tail);
+        }
+        if self.is_next_ready_for(bytes) {
+            return Ok(Target::Next);
         }
         let reserved = match reserve {
             Reserve::Leave => options::reserve_bytes(tail.header.bytes, tail.header.block_bytes),
@@ -33,7 +36,7 @@ impl<D: Disk> Log<D> {
         if padded + reserved <= free {
             return Ok(Target::Tail);
         }
-        self.files.is_next_awaited.set(true);
+        self.files.awaited_bytes.update(|awaited| awaited.max(bytes));
         if self.files.has_preparation_failed {
             RarePath::LogFull.mark_test_coverage();
             return Err(AppendError::Full);
@@ -46,7 +49,7 @@ impl<D: Disk> Log<D> {
     pub(super) fn roll(&mut self) {
         let ReadySegment { header, file } =
             self.files.ready.take().expect("invariant: called only if there is one");
-        self.files.is_next_awaited.set(false);
+        self.files.awaited_bytes.set(0);
         assert!(
             self.segments.back().is_none_or(|tail| tail.header.id < header.id),
             "invariant: ids grow"

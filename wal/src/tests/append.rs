@@ -364,7 +364,8 @@ fn the_next_segment_is_filled_in_step_with_the_appends() {
         append(log, next, next + 1, 0, 32 << 10);
         prepare(log);
     };
-    for _ in 0..16 {
+    // The first two segments take 3 and 15 of them.
+    for _ in 0..3 + 15 + 16 {
         append_32_kib(&mut log);
     }
     assert!(is_filling(), "a quarter of the segment is used");
@@ -376,7 +377,7 @@ fn the_next_segment_is_filled_in_step_with_the_appends() {
     for _ in 0..33 {
         append_32_kib(&mut log);
     }
-    assert!(is_filling(), "the second segment has begun");
+    assert!(is_filling(), "the next segment has begun");
     let most = log.append_bytes_max() - 4096;
     assert!(!log.has_space(most));
     prepare(&mut log);
@@ -388,4 +389,27 @@ fn the_next_segment_is_filled_in_step_with_the_appends() {
     assert!(is_filling());
     block_on(log.close()).expect("closes");
     assert!(!is_filling());
+}
+
+#[test]
+fn a_start_writes_few_zeros_and_a_large_append_still_gets_a_segment() {
+    let disk = MemoryDisk::new(BLOCK);
+    let options = LogOptions { segment_bytes: 8 << 20, ..options() };
+    let (mut log, _) = block_on(Log::open(disk.clone(), options)).expect("opens");
+    let segments = || disk.names().iter().filter(|name| name.ends_with(".segment")).count();
+    append(&mut log, 1, 2, 0, 100);
+    prepare(&mut log);
+    assert_eq!(segments(), 1, "the next one is not filled yet");
+
+    append(&mut log, 2, 3, 0, 300 << 10);
+    prepare(&mut log);
+    assert!(segments() == 2 && log.has_space(1 << 20));
+    assert!(!log.has_space(3 << 20), "the ready segment has 2 MiB");
+    let replacement = log.prepare().expect("a larger one is needed");
+    assert!(log.has_space(1 << 20), "space that was promised stays");
+    log.finish_preparation(block_on(replacement.run())).expect("prepares");
+    assert!(segments() == 3 && log.has_space(3 << 20));
+    append(&mut log, 3, 4, 0, 3 << 20);
+    assert_eq!(segments(), 2);
+    check(&log);
 }
