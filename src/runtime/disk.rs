@@ -18,9 +18,9 @@ use super::threads::Pool;
 /// the next segment.
 const THREADS_MAX: usize = limits::LOG_WRITES_IN_FLIGHT + 2;
 
-/// Writes up to this size, such as a lone client's, go to a thread even where io_uring works.
-/// Beside busy processes, a durable write through io_uring often takes until the scheduler's next
-/// tick, and that of a thread does not.
+/// Writes up to this size, such as a lone client's, go to a thread if io_uring would need a kernel
+/// worker to complete them. Beside busy processes, that worker often waits until the scheduler's next
+/// tick, and a thread does not.
 const THREAD_WRITE_BYTES_MAX: usize = 4096;
 
 /// A directory on a real file system.
@@ -53,9 +53,15 @@ impl Threads for DiskThreads {
         self.ring.is_some()
     }
 
-    async fn write(&self, file: Arc<File>, offset: u64, buffer: RealBuffer) -> io::Result<usize> {
+    async fn write(
+        &self,
+        file: Arc<File>,
+        offset: u64,
+        buffer: RealBuffer,
+        completes_in_interrupt: bool,
+    ) -> io::Result<usize> {
         if let Some(ring) = &self.ring
-            && buffer.as_ref().len() > THREAD_WRITE_BYTES_MAX
+            && (completes_in_interrupt || buffer.as_ref().len() > THREAD_WRITE_BYTES_MAX)
         {
             match once::write(ring, Arc::clone(&file), offset, buffer.clone()).await {
                 // The kernel cancels a write if it cannot start a worker for it, and a signal can

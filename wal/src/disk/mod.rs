@@ -13,6 +13,7 @@
 //!   has returned; until then, any subset of the changes may be durable.
 
 mod buffer;
+mod completion;
 pub mod gradual;
 mod map;
 pub mod memory;

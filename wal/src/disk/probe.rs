@@ -11,6 +11,7 @@ use std::path::Path;
 use rustix::fs::{AtFlags, CWD, OFlags, StatxFlags};
 use rustix::io::Errno;
 
+use super::completion;
 use crate::format;
 
 /// A temporary file that tests for `O_DIRECT` support when a directory is opened. If a crash leaves
@@ -31,13 +32,20 @@ pub(super) struct Capabilities {
     pub is_direct: bool,
     /// The block size in bytes: offsets and lengths of writes are multiples of it.
     pub block_bytes: u32,
+    /// Whether the kernel [completes a durable write without a worker](super::completion).
+    pub completes_in_interrupt: bool,
     pub warning: Option<String>,
 }
 
 impl Capabilities {
     fn without_direct_io(directory: &Path, warning: &str) -> Self {
         let warning = Some(format!("{}: {warning}", directory.display()));
-        Self { is_direct: false, block_bytes: format::PAGE_CACHE_BLOCK_BYTES, warning }
+        Self {
+            is_direct: false,
+            block_bytes: format::PAGE_CACHE_BLOCK_BYTES,
+            completes_in_interrupt: false,
+            warning,
+        }
     }
 }
 
@@ -59,7 +67,10 @@ pub(super) fn examine(directory: &Path) -> io::Result<Capabilities> {
     drop(file);
     fs::remove_file(&path)?;
     Ok(match direct_block_bytes(alignment?) {
-        Ok(block_bytes) => Capabilities { is_direct: true, block_bytes, warning: None },
+        Ok(block_bytes) => {
+            let completes_in_interrupt = completion::is_in_interrupt(directory, file_system_type);
+            Capabilities { is_direct: true, block_bytes, completes_in_interrupt, warning: None }
+        }
         Err(reason) => Capabilities::without_direct_io(
             directory,
             &format!(

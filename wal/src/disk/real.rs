@@ -32,12 +32,14 @@ pub trait Threads: 'static {
     /// Whether files are written through io_uring.
     fn has_ring(&self) -> bool;
 
-    /// Writes `buffer` at `offset`, and returns how many bytes were written.
+    /// Writes `buffer` at `offset`, and returns how many bytes were written. An asynchronous write
+    /// needs no kernel worker for its completion if the last argument is true.
     fn write(
         &self,
         file: Arc<fs::File>,
         offset: u64,
         buffer: RealBuffer,
+        _completes_in_interrupt: bool,
     ) -> impl Future<Output = io::Result<usize>> {
         self.run(move || buffer.write_to(&file, offset))
     }
@@ -131,7 +133,10 @@ impl<T: Threads> File for RealFile<T> {
     type Buffer = RealBuffer;
 
     async fn write(&self, offset: u64, buffer: RealBuffer) -> io::Result<usize> {
-        self.disk.shared.threads.write(Arc::clone(&self.file), offset, buffer).await
+        let Shared { threads, capabilities, .. } = &*self.disk.shared;
+        threads
+            .write(Arc::clone(&self.file), offset, buffer, capabilities.completes_in_interrupt)
+            .await
     }
 
     /// Uses the helper thread's io_uring where possible. Each piece waits for its turn there.
