@@ -263,8 +263,9 @@ impl<'a> Records<'a> {
         }
     }
 
-    /// Counts the segment's records before change `id`. The first probes interpolate, since
-    /// revisions are mostly spread evenly. Later ones bisect.
+    /// Counts the segment's records before change `id`. The first probes interpolate, with the
+    /// density between the last two, because compactions leave fewer old records than new ones. Later
+    /// probes bisect.
     #[inline]
     pub(crate) fn count_before(&self, id: ChangeId) -> Checked<usize> {
         if id > self.last_id {
@@ -273,7 +274,8 @@ impl<'a> Records<'a> {
         if id.revision < self.first_revision {
             return Ok(0);
         }
-        let records_per_revision = self.records_per_revision();
+        let mut records_per_revision = self.records_per_revision();
+        let mut last_probe = (0, self.first_revision);
         let mut low = 0;
         let mut high = self.len();
         let mut estimated_index =
@@ -293,6 +295,13 @@ impl<'a> Records<'a> {
                 low = middle + 1;
             } else {
                 high = middle;
+            }
+            let (last_index, last_revision) =
+                std::mem::replace(&mut last_probe, (middle, probed_id.revision));
+            // Records that are close together say little about the density.
+            if middle.abs_diff(last_index) >= 8 && probed_id.revision != last_revision {
+                records_per_revision = middle.abs_diff(last_index) as f64
+                    / probed_id.revision.0.abs_diff(last_revision.0) as f64;
             }
             // Estimate the next probe from the signed distance to `id`: in revisions, or within one
             // revision in sub revisions.
