@@ -119,7 +119,7 @@ fn list(snapshot: &EngineSnapshot, keys: u64) -> u64 {
     for _ in 0..keys / LIST_KEYS as u64 {
         let mut cursor =
             snapshot.keys_from(&key(rng.u64(..keys)), ChangeId::MAX).expect("the files are sound");
-        let found = std::iter::from_fn(|| cursor.try_next().expect("the files are sound"));
+        let found = std::iter::from_fn(|| cursor.try_next(None).expect("the files are sound"));
         let ids: Vec<_> = found.take(LIST_KEYS).filter_map(|(_, entry)| Some(entry?.id)).collect();
         snapshot.prefetch_changes(ids.iter().copied()).expect("the files are sound");
         ids.iter()

@@ -100,13 +100,9 @@ impl Walk {
         mut visit: impl FnMut(LiveKeyValue<'_>) -> Checked<ControlFlow<(), usize>>,
     ) -> Checked<WalkProgress> {
         let (from, to) = self.unvisited.range();
-        let mut keys = match self.direction {
-            Direction::Ascending => reader.keys_from(from, self.until)?,
-            Direction::Descending => reader.keys_before(to, self.until)?,
-        };
-        let is_within = |key: &[u8]| match self.direction {
-            Direction::Ascending => to.is_none_or(|to| key < to),
-            Direction::Descending => key >= from,
+        let (mut keys, limit) = match self.direction {
+            Direction::Ascending => (reader.keys_from(from, self.until)?, to),
+            Direction::Descending => (reader.keys_before(to, self.until)?, Some(from)),
         };
         let mut batch = Vec::<(&[u8], Option<IndexEntry<'_>>)>::new();
         // Keys are read in batches, so that their values can be prefetched together. Batches begin
@@ -115,8 +111,10 @@ impl Walk {
         let mut last_key = None;
         let (next_key, last_visited_key) = 'walk: loop {
             batch.clear();
-            while batch.len() < batch_len && keys.peek().is_some_and(is_within) {
-                batch.extend(keys.try_next()?);
+            while batch.len() < batch_len
+                && let Some(key) = keys.try_next(limit)?
+            {
+                batch.push(key);
             }
             if batch.is_empty() {
                 return Ok(WalkProgress::Done);

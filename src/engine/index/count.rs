@@ -4,7 +4,7 @@
 use super::Index;
 use crate::change::ChangeId;
 use crate::damage::{Checked, unwrap_heap_read};
-use crate::run::{IndexEntry, KeyBounds, LiveKeyCounter, Run};
+use crate::run::{KeyBounds, LiveKeyCounter};
 
 /// The progress of a resumable count of keys. All its steps must read the same snapshot.
 #[derive(Clone, Copy, Debug, Default)]
@@ -66,20 +66,5 @@ impl Index {
             &mut budget_entries,
         )?;
         Ok(count.expect("invariant: the budget is unbounded"))
-    }
-
-    /// The last key `k` of `run` for which `from..k` has no live key in the whole index. `None` if
-    /// `run` has no such key.
-    pub(super) fn end_of_deleted_keys<'a>(
-        &self,
-        run: &'a Run,
-        from: &[u8],
-    ) -> Checked<Option<&'a [u8]>> {
-        let has_no_live_key_before =
-            |entry: IndexEntry<'_>| Ok(self.count(from, Some(entry.key))? == 0);
-        let last = run.last_entry_before(|node| {
-            node.partition_point(0..node.len(), has_no_live_key_before)
-        })?;
-        Ok(last.map(|entry| entry.key))
     }
 }

@@ -1,25 +1,30 @@
 //! Reads the keys of a range in their order, from all runs at once.
 
 use super::Index;
+use super::gaps::Gap;
 use crate::change::ChangeId;
 use crate::damage::Checked;
-use crate::run::{Direction, IndexEntry, Run, RunCursor, RunQueue};
+use crate::run::{Direction, IndexEntry, KeyBounds, RunCursor, RunQueue};
 
-/// After this many deleted keys in a row, `next_live` skips further ones by binary search, which is
-/// then faster than iterating.
-const DELETED_KEYS_BEFORE_JUMP: usize = 512;
+/// After this many deleted keys in a row, a cursor first searches for the [end of the gap](super::gaps).
+/// The number doubles with each search, so that many short gaps cost little more than stepping.
+const GAP_KEYS_MIN: u32 = 32;
+/// Stepping over this many keys costs about as much as a search.
+const GAP_KEYS_MAX: u32 = 1024;
 
 /// Iterates over the keys of all index runs in order, each with its newest entry as of the change
-/// `until`. Keys that were deleted or not yet created then are yielded too, so that the work of
-/// each `try_next` is bounded.
+/// `until`. Some keys that were deleted or not yet created then are yielded too, so that the work
+/// of each `try_next` is bounded.
 pub struct KeyCursor<'a> {
     index: &'a Index,
     until: ChangeId,
     direction: Direction,
     /// The cursors of the runs. Each is at the newest entry of a key.
     queue: RunQueue<'a>,
-    /// Where `next_live` searches for the end of a stretch of deleted keys.
-    run_of_last_key: Option<&'a Run>,
+    /// The keys in a row so far that were not live.
+    gap_keys: u32,
+    /// The value of `gap_keys` at which the rest of the gap is skipped.
+    skip_at: u32,
 }
 
 impl<'a> KeyCursor<'a> {
@@ -29,7 +34,8 @@ impl<'a> KeyCursor<'a> {
         let mut cursors = Vec::with_capacity(index.runs.len() + 1);
         cursors.extend(runs.map(|run| RunCursor::new(run)));
         cursors.push(RunCursor::of_leaf(index.buffer_as_leaf()));
-        Self { index, until, direction, queue: RunQueue::new(cursors), run_of_last_key: None }
+        let queue = RunQueue::new(cursors);
+        Self { index, until, direction, queue, gap_keys: 0, skip_at: GAP_KEYS_MIN }
     }
 
     pub(crate) fn ascending_from(index: &'a Index, from: &[u8], until: ChangeId) -> Checked<Self> {
@@ -44,52 +50,70 @@ impl<'a> KeyCursor<'a> {
         until: ChangeId,
     ) -> Checked<Self> {
         let mut keys = Self::new(index, until, Direction::Descending);
-        for cursor_index in 0..keys.queue.cursors.len() {
-            keys.queue.cursors[cursor_index].seek_before(end)?;
-            keys.queue.enqueue(cursor_index, Direction::Descending);
-        }
+        keys.queue.seek_before(end)?;
         Ok(keys)
     }
 
-    /// The key that `try_next` yields next.
-    #[inline]
-    pub fn peek(&self) -> Option<&'a [u8]> {
-        self.queue.peek()
-    }
-
-    /// The next key before `end` that exists now. Long stretches of deleted keys are skipped by a
-    /// binary search.
+    /// The next key before `end` that is live. The cursor must be ascending.
     pub fn next_live(&mut self, end: Option<&[u8]>) -> Checked<Option<IndexEntry<'a>>> {
-        assert!(
-            self.until == ChangeId::MAX && self.direction == Direction::Ascending,
-            "invariant: only an ascending walk of the newest keys skips deleted ones"
-        );
-        let mut deleted_keys = 0;
-        while self.peek().is_some_and(|key| end.is_none_or(|end| key < end)) {
-            // `entry` can be `None` only in a read of the past.
-            let Some((key, entry)) = self.try_next()? else { break };
+        debug_assert_eq!(self.direction, Direction::Ascending);
+        while let Some((_, entry)) = self.try_next(end)? {
             if let Some(live) = entry.filter(|entry| entry.is_live) {
                 return Ok(Some(live));
-            }
-            deleted_keys += 1;
-            // Jump to the furthest key of this run that can be reached without passing a live key
-            // of any run.
-            if deleted_keys % DELETED_KEYS_BEFORE_JUMP == 0
-                && let Some(run) = self.run_of_last_key
-                && let Some(jump_target) = self.index.end_of_deleted_keys(run, key)?
-                && jump_target > key
-            {
-                self.queue.seek(jump_target)?;
             }
         }
         Ok(None)
     }
 
-    /// The next key, with its newest entry up to `until` if it has one.
+    /// The next key, with its newest entry up to `until` if it has one. An ascending cursor ends before
+    /// the key `limit`, and a descending one after it.
     #[inline]
-    pub fn try_next(&mut self) -> Checked<Option<(&'a [u8], Option<IndexEntry<'a>>)>> {
+    pub fn try_next(
+        &mut self,
+        limit: Option<&[u8]>,
+    ) -> Checked<Option<(&'a [u8], Option<IndexEntry<'a>>)>> {
+        let is_within = |key: &[u8]| {
+            limit.is_none_or(|limit| (key < limit) == (self.direction == Direction::Ascending))
+        };
+        if !self.queue.peek().is_some_and(is_within) {
+            return Ok(None);
+        }
+        let Some((key, entry)) = self.step()? else { return Ok(None) };
+        if entry.is_some_and(|entry| entry.is_live) {
+            self.gap_keys = 0;
+        } else if self.gap_keys < self.skip_at {
+            self.gap_keys += 1;
+        } else {
+            self.skip_gap(key, limit)?;
+        }
+        Ok(Some((key, entry)))
+    }
+
+    /// Moves close to the next live key. `passed` is the key that was yielded last, and is not live.
+    #[cold]
+    fn skip_gap(&mut self, passed: &[u8], limit: Option<&[u8]>) -> Checked<()> {
+        self.gap_keys = 0;
+        self.skip_at = GAP_KEYS_MAX.min(self.skip_at.saturating_mul(2));
+        let bounds = match self.direction {
+            Direction::Ascending => KeyBounds { from: Some(passed), to: limit },
+            Direction::Descending => KeyBounds { from: limit, to: Some(passed) },
+        };
+        match (self.index.gap(bounds, self.direction, self.until)?, self.direction) {
+            (Gap::Whole, _) => self.queue.sorted.clear(),
+            (Gap::Unknown, _) => self.skip_at = u32::MAX,
+            (Gap::Narrowed(rest), Direction::Descending) => self.queue.seek_before(rest.to)?,
+            (Gap::Narrowed(rest), Direction::Ascending) => {
+                if let Some(from) = rest.from.filter(|from| *from > passed) {
+                    self.queue.seek(from)?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    #[inline]
+    fn step(&mut self) -> Checked<Option<(&'a [u8], Option<IndexEntry<'a>>)>> {
         let Some((key, mut cursor_index)) = self.queue.sorted.pop() else { return Ok(None) };
-        self.run_of_last_key = self.queue.cursors[cursor_index].run;
         // Several runs may have the key, and come newest first. Take the first entry up to `until`,
         // and move all past the key.
         let mut visible_entry = None;

@@ -6,6 +6,7 @@
 mod cached;
 mod changes;
 mod count;
+mod gaps;
 mod keys;
 mod writer;
 

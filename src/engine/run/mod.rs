@@ -9,6 +9,7 @@ mod count;
 mod cursor;
 pub(crate) mod filter;
 mod merge;
+mod middle;
 mod node;
 mod prefetch;
 mod queue;

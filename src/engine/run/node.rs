@@ -183,6 +183,11 @@ impl<'a> RunNode<'a> {
         self.search(key, id, Ordering::is_lt)
     }
 
+    /// The number of the node's entries whose key is not after `key`.
+    pub(super) fn count_up_to_key(&self, key: &[u8]) -> Checked<usize> {
+        self.search(key, ChangeId::default(), Ordering::is_le)
+    }
+
     /// The position of the child of this branch node in which a search for `(key, id)` continues.
     #[inline]
     pub(super) fn child_index_for(&self, key: &[u8], id: ChangeId) -> Checked<usize> {
@@ -214,7 +219,7 @@ impl<'a> RunNode<'a> {
     /// Searches `positions` for the first entry that is not `is_before`. Returns their end if there
     /// is none.
     #[inline(always)]
-    pub(crate) fn partition_point(
+    fn partition_point(
         &self,
         positions: Range<usize>,
         is_before: impl Fn(IndexEntry<'a>) -> Checked<bool>,

@@ -46,6 +46,17 @@ impl<'a> RunQueue<'a> {
         Ok(())
     }
 
+    /// Moves all cursors to the last key before `end` (`None`: of all), and queues them in descending
+    /// order.
+    pub(crate) fn seek_before(&mut self, end: Option<&[u8]>) -> Checked<()> {
+        self.sorted.clear();
+        for cursor_index in 0..self.cursors.len() {
+            self.cursors[cursor_index].seek_before(end)?;
+            self.enqueue(cursor_index, Direction::Descending);
+        }
+        Ok(())
+    }
+
     /// Queues a cursor unless it is at its end. Insertion sort is fast here: a large run often
     /// supplies many keys in a row, and then each insertion takes one comparison.
     #[inline(always)]

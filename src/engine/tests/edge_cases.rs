@@ -1,12 +1,14 @@
 //! Large and unusual data.
 
+use std::collections::BTreeSet;
+
 use futures_lite::future::block_on;
 use urd_base::ids::Revision;
 use urd_wal::disk::memory::MemoryDisk;
 
 use super::{open_small, small_engine};
 use crate::run::filter::KeyHash;
-use crate::{AllowedJobs, ChangeId, CountProgress, Engine, EngineSizes, Residence};
+use crate::{AllowedJobs, ChangeId, CountProgress, Engine, EngineSizes, KeyCursor, Residence};
 
 fn key(number: u64) -> Vec<u8> {
     format!("/registry/pods/{number:08}").into()
@@ -28,6 +30,79 @@ fn defragment(engine: &mut Engine) {
     let wanted = AllowedJobs { merges: true, ..AllowedJobs::default() };
     block_on(engine.run_all_jobs(&MemoryDisk::new(512), wanted)).unwrap();
     engine.publish().check().unwrap();
+}
+
+/// A cursor yields the deleted keys that it steps over, so their number is its work.
+#[test]
+fn the_work_of_finding_live_keys_does_not_grow_with_the_deleted_ones() {
+    const KEYS: u64 = 40_000;
+    // A queue deletes its keys in their order, and the holders of a lock in any.
+    for (stride, sizes) in [(1, EngineSizes::PRODUCTION), (7919, EngineSizes::SMALL)] {
+        let mut engine = Engine::new().with_sizes(sizes);
+        let mut revision = 0;
+        let live = [0, 9000, 9001, 31_234].map(key);
+        for number in 0..KEYS + 500 {
+            if number < KEYS {
+                write(&mut engine, &mut revision, &key(number * stride % KEYS), Some(b""));
+            }
+            let old_key = number.checked_sub(500).map(|old| key(old * stride % KEYS));
+            if let Some(old_key) = old_key.filter(|old_key| !live.contains(old_key)) {
+                write(&mut engine, &mut revision, &old_key, None);
+            }
+        }
+        let before_last = ChangeId::last_of(Revision(revision as i64));
+        write(&mut engine, &mut revision, &live[2], None);
+        for (until, live_keys) in [(before_last, 4), (ChangeId::MAX, 3)] {
+            let limit = key(1);
+            for (mut cursor, limit, expected) in [
+                (engine.keys_from(&[], until).unwrap(), None, live_keys),
+                (engine.keys_before(None, until).unwrap(), Some(&limit[..]), live_keys - 1),
+            ] {
+                let steps: Vec<_> =
+                    std::iter::from_fn(|| cursor.try_next(limit).unwrap()).collect();
+                let found = steps.iter().filter(|(_, entry)| entry.is_some_and(|it| it.is_live));
+                assert_eq!(found.count(), expected);
+                assert!(steps.len() < 600, "{} steps", steps.len());
+            }
+        }
+    }
+}
+
+#[test]
+fn gaps_of_any_length_hide_no_live_key_at_any_revision() {
+    for seed in 0..12 {
+        let mut random = fastrand::Rng::with_seed(seed);
+        let mut engine = small_engine();
+        // Long keys make tall runs.
+        let padding = vec![b'p'; if seed % 3 == 0 { 700 } else { 0 }];
+        let key = |number: u64| [&padding[..], number.to_string().as_bytes()].concat();
+        let mut revision = 0;
+        let mut live = BTreeSet::new();
+        let mut states = Vec::new();
+        for _ in 0..24 {
+            let first = random.u64(..1500);
+            let (is_put, is_hot_key) = (random.u8(..5) < 2, random.u8(..6) == 0);
+            for number in first..first + random.u64(..700) {
+                let key = key(if is_hot_key { first } else { number });
+                let is_put = is_put != (random.u8(..) == 0) || is_hot_key && random.bool();
+                write(&mut engine, &mut revision, &key, is_put.then_some(b""));
+                _ = if is_put { live.insert(key) } else { live.remove(&key) };
+            }
+            states.push((ChangeId::last_of(Revision(revision as i64)), live.clone()));
+        }
+        for (until, live) in states {
+            let mut ends = [key(random.u64(..2000)), key(random.u64(..2000))];
+            ends.sort();
+            let [from, to] = &ends;
+            let read = |mut cursor: KeyCursor<'_>, limit: &[u8]| -> Vec<Vec<u8>> {
+                let steps = std::iter::from_fn(|| cursor.try_next(Some(limit)).unwrap());
+                steps.filter_map(|(_, it)| Some(it.filter(|it| it.is_live)?.key.to_vec())).collect()
+            };
+            let expected = live.range(from.clone()..to.clone());
+            assert!(expected.clone().eq(&read(engine.keys_from(from, until).unwrap(), to)));
+            assert!(expected.rev().eq(&read(engine.keys_before(Some(to), until).unwrap(), from)));
+        }
+    }
 }
 
 #[test]

@@ -24,7 +24,7 @@ impl<'a> Iterator for crate::KeyCursor<'a> {
     type Item = (&'a [u8], Option<crate::IndexEntry<'a>>);
 
     fn next(&mut self) -> Option<Self::Item> {
-        self.try_next().unwrap()
+        self.try_next(None).unwrap()
     }
 }
 
