@@ -38,6 +38,7 @@
 //!     direction. Repeated joins, and snapshots that continue after a failed transfer. Raft's
 //!     responses on the connection of their request. For migrations: the owner of a switch, and
 //!     the mark of a source that has diverged.
+//! 14. Compressed values that have a checksum of their contents, and those compressed with LZ4.
 //!
 //! # How to add a feature
 //!
@@ -86,7 +87,7 @@ pub const FIRST: Version = Version(2);
 /// voter is refused if it then starts with an older release.
 pub const PREVIOUS_RELEASE: Version = Version(13);
 
-pub const SUPPORTED_VERSIONS: VersionRange = VersionRange { lowest: FIRST, highest: Version(13) };
+pub const SUPPORTED_VERSIONS: VersionRange = VersionRange { lowest: FIRST, highest: Version(14) };
 
 /// A feature that needs a minimum protocol version; see "How to add a feature" in the module's
 /// documentation.
@@ -139,6 +140,8 @@ pub enum Feature {
     DirectResponses,
     /// The migration entries that name the owner of a switch, and mark a source as diverged.
     MigrationFences,
+    /// The forms of compressed values that begin with a checksum.
+    ValueChecksums,
 }
 
 impl Feature {
@@ -166,6 +169,7 @@ impl Feature {
             Self::SnapshotOffers => Version(13),
             Self::DirectResponses => Version(13),
             Self::MigrationFences => Version(13),
+            Self::ValueChecksums => Version(14),
         }
     }
 }
@@ -247,6 +251,6 @@ mod tests {
         assert!(SUPPORTED_VERSIONS.highest.has(Feature::CompressedValues));
         assert!(SUPPORTED_VERSIONS.highest.has(Feature::FileSnapshots));
         assert!(!FIRST.has(Feature::ClusterVersion));
-        assert_eq!(SUPPORTED_VERSIONS.to_string(), "versions 2 to 13");
+        assert_eq!(SUPPORTED_VERSIONS.to_string(), "versions 2 to 14");
     }
 }

@@ -679,7 +679,7 @@ fn help_and_version_take_precedence() {
         let Ok(LoadedCommand::Version(text)) = load(arguments, &[]) else { panic!("{arguments}") };
         let lines: Vec<_> = text.lines().collect();
         let ours = format!("urd Version: {}", env!("CARGO_PKG_VERSION"));
-        let understood = "Cluster: versions 2 to 13";
+        let understood = "Cluster: versions 2 to 14";
         assert_eq!(lines, ["etcd Version: 3.7.1", ours.as_str(), understood]);
     }
     config("--version=false");

@@ -71,6 +71,10 @@ pub(super) struct QuotaWatch {
 }
 
 impl QuotaWatch {
+    pub(super) fn is_nearly_used(&self) -> bool {
+        self.is_nearly_used
+    }
+
     /// Records that this member's proposal to disarm the NOSPACE alarm has ended, whether it was
     /// applied or not.
     pub(super) fn end_disarm_attempt(&mut self, now: Instant) {

@@ -105,6 +105,7 @@ impl<D: Disk> MemberUpkeep<D> {
             && (is_stopping
                 || self.space.is_full()
                 || driver.published().has_alarm(AlarmType::Nospace)
+                || self.quota.is_nearly_used() && driver.store().pending_compaction().is_some()
                 || engine.is_defragmenting()
                 || self.checkpoints.is_behind(driver.log_since_checkpoint(), &driver.statistics()));
         if std::mem::replace(&mut self.are_jobs_urgent, are_urgent) != are_urgent {

@@ -2,10 +2,11 @@
 //! member still answers `HashKV` for these revisions, so that members can be compared there much
 //! later.
 //!
-//! Hashing takes longer the larger the data are. So a background thread, which yields to the
-//! shards, hashes the view that was published with the compaction. The hashes are in memory only. A
-//! compaction is not hashed if `HASHES_MAX` others are already waiting, or if there are more than
-//! `STORE_BYTES_MAX` of data: reading them would cost more than the compaction itself.
+//! The first hash after a start reads all data, and each later one about what has changed since. A
+//! background thread, which yields to the shards, hashes the view that was published with the
+//! compaction. The hashes are in memory only. A compaction is not hashed if `HASHES_MAX` others are
+//! already waiting, or if there are more than `STORE_BYTES_MAX` of data: scattered changes would make
+//! it read far more than the compaction itself.
 
 use std::sync::mpsc::{Receiver, SyncSender, TrySendError, sync_channel};
 use std::sync::{Arc, OnceLock};

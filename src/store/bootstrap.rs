@@ -12,9 +12,9 @@ use super::members::{FIRST_INDEX, FIRST_TERM, Member, remove_member, write_membe
 use super::store::Store;
 use super::v2::V2Meta;
 
-/// The cluster version with which a new or restored cluster begins: the last one that changed the
-/// store's records. It is not the highest one, because the bootstrap peers must agree on it even if
-/// some run the previous release. The leader raises it later.
+/// The cluster version with which a new or restored cluster begins. It is not the highest one,
+/// because the bootstrap peers must agree on it even if some run the previous release.
+/// The leader raises it later.
 const BOOTSTRAP_VERSION: Version = Feature::Histories.needs();
 
 impl Store {
@@ -32,12 +32,18 @@ impl Store {
     }
 
     /// Replaces all members, and forgets the removed ones, to begin a new cluster with this store.
-    /// Readers see the change at once. Sets the cluster version to `BOOTSTRAP_VERSION`, which all
-    /// new members must understand. Records that the data [branch off](Store::branch_off) from the
+    /// Readers see the change at once. Sets the cluster version to `BOOTSTRAP_VERSION`, unless
+    /// the values may need a higher one. All new members must understand it.
+    /// Records that the data [branch off](Store::branch_off) from the
     /// log of the cluster that they came from.
     pub fn begin_cluster(&mut self, members: &[Member]) -> Checked<()> {
         self.engine.remove_range(keys::MEMBERS_BEGIN, keys::MEMBERS_END)?;
-        self.engine.insert(keys::VERSION_KEY, &[BOOTSTRAP_VERSION.0])?;
+        let version = if self.members().version().has(Feature::ValueChecksums) {
+            Feature::ValueChecksums.needs()
+        } else {
+            BOOTSTRAP_VERSION
+        };
+        self.engine.insert(keys::VERSION_KEY, &[version.0])?;
         self.engine.remove(keys::DOWNGRADE_KEY)?;
         // Data without v2 changes get the v2 index of a new etcd cluster with these members.
         if self.state.v2 == V2Meta::default() {

@@ -298,9 +298,10 @@ impl Command {
     /// A copy of this put or transaction with compressed values. `None` for other requests, or if
     /// compression saves too little.
     pub fn compressed(&self) -> Option<Self> {
+        let version = SUPPORTED_VERSIONS.highest;
         match self {
-            Self::Put(request) => compressed::put(request).map(Self::CompressedPut),
-            Self::Txn(request) => compressed::txn(request).map(Self::CompressedTxn),
+            Self::Put(request) => compressed::put(request, version).map(Self::CompressedPut),
+            Self::Txn(request) => compressed::txn(request, version).map(Self::CompressedTxn),
             _ => None,
         }
     }

@@ -6,6 +6,7 @@
 
 use bytes::Bytes;
 use memchr::memmem;
+use urd_base::version::{Feature, Version};
 use urd_proto::etcdserverpb::request_op::Request;
 use urd_proto::etcdserverpb::{PutRequest, RequestOp, TxnRequest};
 
@@ -39,15 +40,16 @@ const WORD_PLACE_SCALE: usize = 997;
 /// The length of each sample of [`has_repetitions`].
 const WORD_BYTES: usize = 8;
 
-/// A copy of the put with a compressed value. `None` if that saves too little.
-pub fn put(request: &PutRequest) -> Option<PutRequest> {
+/// A copy of the put with a compressed value, in a form that the cluster `version` has. `None` if
+/// that saves too little.
+pub fn put(request: &PutRequest, version: Version) -> Option<PutRequest> {
     let mut budget_bytes = COMPRESSED_BYTES_PER_REQUEST;
-    let value = compress_and_mark(&request.value, &mut budget_bytes)?;
+    let value = compress_and_mark(&request.value, version, &mut budget_bytes)?;
     Some(PutRequest { value, ..request.clone() })
 }
 
 /// A copy of the transaction with compressed values. `None` if that saves too little.
-pub fn txn(request: &TxnRequest) -> Option<TxnRequest> {
+pub fn txn(request: &TxnRequest, version: Version) -> Option<TxnRequest> {
     if !any_put(request, &|put| put.value.len() >= VALUE_BYTES_MIN) {
         return None;
     }
@@ -55,7 +57,7 @@ pub fn txn(request: &TxnRequest) -> Option<TxnRequest> {
     let mut budget_bytes = COMPRESSED_BYTES_PER_REQUEST;
     let mut any_compressed = false;
     for_each_put_mut(&mut request, &mut |put| {
-        let value = compress_and_mark(&put.value, &mut budget_bytes);
+        let value = compress_and_mark(&put.value, version, &mut budget_bytes);
         any_compressed |= value.is_some();
         put.value = value.unwrap_or_else(|| mark_as_plain(&put.value));
     });
@@ -63,26 +65,28 @@ pub fn txn(request: &TxnRequest) -> Option<TxnRequest> {
 }
 
 /// `None` if compression saves too little, or the value exceeds the request's remaining budget.
-fn compress_and_mark(value: &[u8], budget_bytes: &mut usize) -> Option<Bytes> {
+fn compress_and_mark(value: &[u8], version: Version, budget_bytes: &mut usize) -> Option<Bytes> {
     if value.len() > *budget_bytes {
         return None;
     }
     *budget_bytes -= value.len();
-    let mut marked = vec![ValueForm::Zstd as u8];
-    compress(value, &mut marked).then(|| marked.into())
+    let mut marked = vec![0];
+    marked[0] = compress(value, version, &mut marked)? as u8;
+    Some(marked.into())
 }
 
-/// Appends the compressed value to `out`. False if the value is to stay plain: it is short, or
+/// Appends the compressed value to `out`. `None` if the value is to stay plain: it is short, or
 /// shrinks too little or too much. The caller must then discard `out`, which may have grown.
-fn compress(value: &[u8], out: &mut Vec<u8>) -> bool {
+fn compress(value: &[u8], version: Version, out: &mut Vec<u8>) -> Option<ValueForm> {
+    // Two quick estimates spare encrypted values the compression.
+    if value.len() < VALUE_BYTES_MIN || looks_random(value) && !has_repetitions(value) {
+        return None;
+    }
     let len_before = out.len();
     let (numerator, denominator) = COMPRESSED_FRACTION_MAX;
     let bytes_max = value.len() / denominator * numerator;
-    value.len() >= VALUE_BYTES_MIN
-        // Two quick estimates spare encrypted values the compression.
-        && (!looks_random(value) || has_repetitions(value))
-        && compression::compress(value, bytes_max, out)
-        && out.len() - len_before > value.len() / COMPRESSION_RATIO_MAX
+    let form = compression::compress(value, bytes_max, version.has(Feature::ValueChecksums), out)?;
+    (out.len() - len_before > value.len() / COMPRESSION_RATIO_MAX).then_some(form)
 }
 
 /// Whether the bytes of `value` are spread as evenly as those of encrypted data or of base64, so
@@ -114,14 +118,17 @@ fn has_repetitions(value: &[u8]) -> bool {
 }
 
 /// The form in which to store an imported value: compressed into `buffer` if that saves enough, or
-/// else unchanged.
+/// else unchanged. The form is one that all members of the new cluster can read.
 pub(super) fn compress_if_worthwhile<'a>(
     value: StoredValue<'a>,
     buffer: &'a mut Vec<u8>,
 ) -> StoredValue<'a> {
     buffer.clear();
-    let is_compressed = value.form() == ValueForm::Plain && compress(value.stored_bytes(), buffer);
-    if is_compressed { StoredValue::stored(ValueForm::Zstd, buffer) } else { value }
+    if value.form() != ValueForm::Plain {
+        return value;
+    }
+    let form = compress(value.stored_bytes(), Feature::CompressedValues.needs(), buffer);
+    form.map_or(value, |form| StoredValue::stored(form, buffer))
 }
 
 fn mark_as_plain(value: &[u8]) -> Bytes {

@@ -18,14 +18,14 @@
 //! as they are stored, so it can also differ between members that different releases have imported.
 
 use std::ops::ControlFlow;
+use std::sync::Arc;
 
-use bytes::{BufMut, BytesMut};
-use crc32c::{crc32c, crc32c_append, crc32c_combine};
+use crc32c::{crc32c, crc32c_append};
 use urd_base::error::Rejected;
 use urd_base::ids::Revision;
 use urd_engine::{ChangeId, Checked, HistoryChange, ReplacedVersions};
 
-use super::changes::ChangeKeyValue;
+use super::hashed_blocks::{CompactedBlocks, HashedBlocks};
 use super::view::View;
 use super::walk::{Direction, UserKeyBounds, Walk, WalkProgress};
 use super::work::spend;
@@ -37,8 +37,6 @@ const CHANGE_COST_BYTES: usize = 64;
 /// Fixed overhead that [`StoreHash`] charges for each part of a record, such as its key or its
 /// value.
 const PART_COST_BYTES: usize = 32;
-/// Bytes that are hashed at once: CRC-32C is several times as fast on long pieces.
-const HASHED_AT_ONCE_BYTES: usize = 32 << 10;
 
 /// The CRC-32C of the keys' history as etcd's `HashKV` returns it, with the revisions that it
 /// covers.
@@ -68,52 +66,16 @@ pub struct HashScan {
     live_key_search: Walk,
     /// The changes after the compacted revision that were read to collect `superseded`. Hashing
     /// them then spares a second read.
-    newer_changes: ChangeHasher,
+    newer_changes: HashedBlocks,
     /// The changes from the beginning of the history up to the first that `newer_changes` has.
-    older_changes: ChangeHasher,
+    older_changes: HashedBlocks,
     /// The change at which `older_changes` continues.
     next_change: ChangeId,
-}
-
-/// The CRC-32C of consecutive changes.
-#[derive(Debug, Default)]
-struct ChangeHasher {
-    first_change: Option<ChangeId>,
-    hash: u32,
-    hashed_bytes: usize,
-    /// Encoded changes, gathered until they reach `HASHED_AT_ONCE_BYTES`.
-    unhashed: BytesMut,
-}
-
-impl ChangeHasher {
-    /// Adds a change in etcd's encoding, and returns its length.
-    fn add(&mut self, change: &HistoryChange<'_>) -> usize {
-        if self.unhashed.len() >= HASHED_AT_ONCE_BYTES {
-            self.flush();
-        }
-        self.first_change.get_or_insert(change.id);
-        let len_before = self.unhashed.len();
-        self.unhashed.put_i64(change.id.revision.0);
-        self.unhashed.put_u8(b'_');
-        self.unhashed.put_u64(change.id.sub.into());
-        if !change.is_live {
-            self.unhashed.put_u8(b't');
-        }
-        ChangeKeyValue(change).encode(&mut self.unhashed);
-        self.unhashed.len() - len_before
-    }
-
-    fn flush(&mut self) {
-        self.hash = crc32c_append(self.hash, &self.unhashed);
-        self.hashed_bytes += self.unhashed.len();
-        self.unhashed.clear();
-    }
-
-    /// Extends the CRC-32C `hash_before` by the changes.
-    fn hash_after(&mut self, hash_before: u32) -> u32 {
-        self.flush();
-        crc32c_combine(hash_before, self.hash, self.hashed_bytes)
-    }
+    /// Only for the hash of a compaction: where it finds the previous one's blocks, and leaves its own.
+    compacted_blocks: Option<Arc<CompactedBlocks>>,
+    /// The previous compaction's blocks, and how many of them `older_changes` has passed.
+    known_changes: HashedBlocks,
+    passed_blocks: usize,
 }
 
 impl View {
@@ -168,7 +130,8 @@ impl HashScan {
             return None;
         }
         let revision = view.compacted();
-        Some(Self::up_to(view, revision, previous_compacted))
+        let compacted_blocks = view.compacted_blocks();
+        Some(Self { compacted_blocks, ..Self::up_to(view, revision, previous_compacted) })
     }
 
     /// Begins a HashKV of the changes up to `revision`, as if the store were compacted at
@@ -184,9 +147,12 @@ impl HashScan {
                 ChangeId::last_of(revision),
                 Direction::Ascending,
             ),
-            newer_changes: ChangeHasher::default(),
-            older_changes: ChangeHasher::default(),
+            newer_changes: HashedBlocks::default(),
+            older_changes: HashedBlocks::default(),
             next_change: ChangeId::first_of(Revision(0)),
+            compacted_blocks: None,
+            known_changes: HashedBlocks::default(),
+            passed_blocks: 0,
         }
     }
 
@@ -201,12 +167,19 @@ impl HashScan {
                 self.compacted.max(Revision(0)),
                 reference.max(Revision(0)),
             ));
+            if let Some(blocks) = &self.compacted_blocks {
+                self.known_changes = blocks.take(self.compacted);
+            }
         }
         if !self.hash_slice(budget_bytes)? {
             return Ok(None);
         }
-        let hash = self.older_changes.hash_after(crc32c(ETCD_KEY_BUCKET));
-        let hash = self.newer_changes.hash_after(hash);
+        let mut changes = std::mem::take(&mut self.older_changes);
+        changes.append(std::mem::take(&mut self.newer_changes));
+        let hash = changes.hash_after(crc32c(ETCD_KEY_BUCKET));
+        if let Some(blocks) = &self.compacted_blocks {
+            blocks.keep(self.revision, changes);
+        }
         Ok(Some(HashKv { hash, compact_revision: self.compacted, revision: self.revision }))
     }
 
@@ -238,8 +211,17 @@ impl HashScan {
             newer_changes,
             older_changes,
             next_change,
+            compacted_blocks,
+            known_changes,
+            passed_blocks,
             ..
         } = self;
+        // The version that a change replaces, if that matters to a compaction's blocks.
+        let replaced_by = |change: &HistoryChange<'_>| {
+            change
+                .previous
+                .filter(|_| compacted_blocks.is_some() && change.id.revision > *compacted)
+        };
         let reader = view.snapshot();
         let superseded = superseded.as_mut().expect("invariant: `step` has set it");
         // First pass: find the superseded versions, up to the reference revision, and hash the
@@ -248,6 +230,11 @@ impl HashScan {
         let hash_if_later = |change: &HistoryChange<'_>| {
             let is_later = change.id.revision > (*compacted).max(Revision(0));
             let bytes = if is_later { newer_changes.add(change) } else { change.value.len() };
+            match replaced_by(change) {
+                Some(id) if id.revision > *compacted => newer_changes.mark_replaced(id),
+                Some(id) => known_changes.mark_replaced(id),
+                None => {}
+            }
             // Twice the usual overhead, since each change also causes a look-up.
             2 * CHANGE_COST_BYTES + bytes
         };
@@ -257,7 +244,7 @@ impl HashScan {
         // Second pass: hash from the beginning of the history up to the first change that is hashed
         // already.
         let is_earlier =
-            |id: &ChangeId| id.revision <= *revision && Some(*id) != newer_changes.first_change;
+            |id: &ChangeId| id.revision <= *revision && Some(*id) != newer_changes.first_change();
         let mut changes = reader.changes(*next_change)?;
         while let Some(id) = changes.peek()?.filter(is_earlier) {
             if budget_bytes == 0 {
@@ -265,6 +252,11 @@ impl HashScan {
                 return Ok(false);
             }
             spend(&mut budget_bytes, CHANGE_COST_BYTES);
+            if let Some(block) = known_changes.reusable_at(id, passed_blocks) {
+                older_changes.add_block(block);
+                changes = reader.changes(ChangeId { sub: block.last.sub + 1, ..block.last })?;
+                continue;
+            }
             // Skip what the compaction removes, whether this member has removed it yet or not:
             // superseded versions here, and tombstones below.
             if superseded.skip(&mut changes)? {
@@ -273,6 +265,9 @@ impl HashScan {
             let change = changes.try_next()?.expect("invariant: it was peeked");
             if id.revision > *compacted || change.is_live {
                 spend(&mut budget_bytes, older_changes.add(&change));
+                if let Some(replaced) = replaced_by(&change) {
+                    older_changes.mark_replaced(replaced);
+                }
             }
         }
         Ok(true)

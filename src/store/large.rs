@@ -21,6 +21,7 @@ use super::encoding::{
 use super::range_scan::RangeScan;
 use super::record::{LiveKeyValue, LoadedKeyValue};
 use super::scan::{RangeSink, Scan, ScanEnd, ScanMeasure};
+use super::value::ValueForm;
 use super::view::View;
 use super::work::{self, spend};
 
@@ -286,8 +287,7 @@ enum Piece {
 struct LongValue {
     id: ChangeId,
     written_bytes: usize,
-    /// A long value, decompressed once for all parts of the response. `None` if it is stored plain,
-    /// or too long to keep.
+    /// A long value, decompressed once for all parts of the response. `None` if it is stored plain.
     decompressed: Option<Bytes>,
 }
 
@@ -304,6 +304,18 @@ impl LargeMessage {
     /// Bytes that are not encoded yet.
     pub fn left(&self) -> u64 {
         self.left_bytes
+    }
+
+    /// The memory of a value that was decompressed for the previous part, and continues in the next.
+    pub fn cached_bytes(&self) -> usize {
+        self.unfinished_value.as_ref().and_then(|it| it.decompressed.as_ref()).map_or(0, Bytes::len)
+    }
+
+    /// Frees the [cached bytes](Self::cached_bytes), so that the next part decompresses them again.
+    pub fn drop_cache(&mut self) {
+        if let Some(value) = &mut self.unfinished_value {
+            value.decompressed = None;
+        }
     }
 
     /// Encodes the next `part_bytes` of the large response, or more by up to one short key-value.
@@ -399,12 +411,10 @@ impl LongValue {
         let part = self.written_bytes..end;
         if part.len() == value.len() {
             value.append_uncompressed(out);
-        } else if value.should_cache_decompressed() {
-            out.put_slice(&self.decompressed.get_or_insert_with(|| value.to_bytes())[part]);
+        } else if value.form() == ValueForm::Plain {
+            out.put_slice(&value.stored_bytes()[part]);
         } else {
-            // The value is not compressed, or is too long to cache: then it is decompressed again
-            // for each part.
-            value.with(|value| out.put_slice(&value[part]));
+            out.put_slice(&self.decompressed.get_or_insert_with(|| value.to_bytes())[part]);
         }
         self.written_bytes = end;
         let is_complete = end == value.len();

@@ -8,6 +8,7 @@ use super::alarm::RaisedAlarms;
 use super::auth::Auth;
 use super::count::RangeCountCache;
 use super::fault::{StoreFault, none_if_invalid};
+use super::hashed_blocks::CompactedBlocks;
 use super::keys::HAS_COMPRESSED_KEY;
 use super::members::{self, Members};
 use super::meta::StoreMeta;
@@ -26,6 +27,7 @@ pub(super) struct StoreState {
     /// Whether the store may contain [compressed values](super::compressed).
     pub(super) may_have_compressed_values: bool,
     pub(super) range_count_cache: Arc<RangeCountCache>,
+    pub(super) compacted_blocks: Arc<CompactedBlocks>,
 }
 
 impl StoreState {
@@ -42,6 +44,7 @@ impl StoreState {
             hold: Hold::open(reader)?,
             may_have_compressed_values: reader.get(HAS_COMPRESSED_KEY)?.is_some(),
             range_count_cache: Arc::default(),
+            compacted_blocks: Arc::default(),
         })
     }
 

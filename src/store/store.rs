@@ -383,9 +383,10 @@ impl Store {
     fn publish_engine(&mut self) {
         assert!(!self.is_applying(), "invariant: readers see whole entries");
         if self.state.is_copying() {
-            // Drop the cached key counts of ranges: a migration's initial copy adds keys at past
+            // Drop the cached key counts and hashes: a migration's initial copy adds keys at past
             // revisions, which outdates them.
             self.state.range_count_cache = Arc::default();
+            self.state.compacted_blocks = Arc::default();
         }
         let old_record = self.stored_meta.replace(self.state.meta).map(|it| it.encode());
         let old_record = old_record.as_ref().map(|it| &it[..]);

@@ -2,6 +2,7 @@
 
 mod auth;
 mod batches;
+mod compaction_hashes;
 mod compressed;
 mod consistency_check;
 mod damage;

@@ -2,35 +2,21 @@
 //!
 //! The member that serves the client compresses long values before it proposes the request
 //! (`compressed`), so the log, the other members and the engine have fewer bytes. They are
-//! decompressed only when a client, a hash or a copy in etcd's format needs them.
+//! decompressed only when a client or a copy in etcd's format needs them.
 
 use std::cell::Cell;
 
 use bytes::{Bytes, BytesMut};
 use urd_engine::{ChangeId, Checked, EngineReader};
 
-use super::compression;
+use super::compression::Compressed;
+pub(super) use super::compression::ValueForm;
 
 /// The largest buffer of a decompressed value that is kept for reuse.
 const BUFFER_BYTES_MAX: usize = 256 * 1024;
 
 thread_local! {
     static REUSED_BUFFER: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
-}
-
-/// How a value is stored. The numbers are part of the format of records and entries.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[repr(u8)]
-pub(super) enum ValueForm {
-    Plain = 0,
-    /// A zstd frame that needs the [dictionary](super::dictionary).
-    Zstd = 1,
-}
-
-impl ValueForm {
-    pub(super) fn from_number(number: u8) -> Option<Self> {
-        [Self::Plain, Self::Zstd].into_iter().find(|form| *form as u8 == number)
-    }
 }
 
 /// A value whose stored bytes are in memory or were verified. Two are equal if they have the same
@@ -97,12 +83,22 @@ impl<'a> StoredValue<'a> {
         Self { form, bytes }
     }
 
+    fn parts(self) -> Compressed<'a> {
+        Compressed::parse(self.form, self.bytes).expect(CHECKED_WHEN_STORED)
+    }
+
+    fn decompress(self, out: &mut [u8]) {
+        assert!(self.parts().decompress(out), "{CHECKED_WHEN_STORED}");
+    }
+
     /// Uncompressed length of the value.
     pub fn len(self) -> usize {
-        match self.form {
-            ValueForm::Plain => self.bytes.len(),
-            ValueForm::Zstd => compression::value_len(self.bytes).expect(CHECKED_WHEN_STORED),
-        }
+        if self.form == ValueForm::Plain { self.bytes.len() } else { self.parts().len }
+    }
+
+    /// The CRC-32C of the uncompressed value, if it is stored with it.
+    pub(super) fn checksum(self) -> Option<u32> {
+        Compressed::parse(self.form, self.bytes)?.checksum
     }
 
     pub fn is_empty(self) -> bool {
@@ -117,7 +113,7 @@ impl<'a> StoredValue<'a> {
         }
         let mut buffer = REUSED_BUFFER.take();
         buffer.resize(self.len(), 0);
-        compression::decompress(self.stored_bytes(), &mut buffer).expect(CHECKED_WHEN_STORED);
+        self.decompress(&mut buffer);
         let result = visit(&buffer);
         if buffer.capacity() <= BUFFER_BYTES_MAX {
             REUSED_BUFFER.set(buffer);
@@ -131,15 +127,7 @@ impl<'a> StoredValue<'a> {
         }
         let len_before = out.len();
         out.resize(len_before + self.len(), 0);
-        compression::decompress(self.stored_bytes(), &mut out[len_before..])
-            .expect(CHECKED_WHEN_STORED);
-    }
-
-    /// Whether the value is compressed, and short enough that a response sent in parts keeps a
-    /// decompressed copy. Longer values are decompressed again for each part, so that slow clients
-    /// hold little memory.
-    pub(super) fn should_cache_decompressed(self) -> bool {
-        self.form != ValueForm::Plain && self.len() <= BUFFER_BYTES_MAX
+        self.decompress(&mut out[len_before..]);
     }
 
     /// An uncompressed copy of the value.
@@ -148,7 +136,7 @@ impl<'a> StoredValue<'a> {
             return Bytes::copy_from_slice(self.stored_bytes());
         }
         let mut value = vec![0; self.len()];
-        compression::decompress(self.stored_bytes(), &mut value).expect(CHECKED_WHEN_STORED);
+        self.decompress(&mut value);
         value.into()
     }
 
@@ -162,15 +150,14 @@ impl<'a> StoredValue<'a> {
 
     /// Whether the structure of a compressed value is valid.
     pub(super) fn is_well_formed(self) -> bool {
-        self.form == ValueForm::Plain || compression::is_frame(self.stored_bytes())
+        self.form == ValueForm::Plain
+            || Compressed::parse(self.form, self.bytes).is_some_and(Compressed::is_well_formed)
     }
 
     /// Whether the value is uncompressed, or decompresses without an error. The check decompresses
     /// all of it.
     pub(super) fn is_readable(self) -> bool {
         self.form == ValueForm::Plain
-            || compression::value_len(self.stored_bytes()).is_some_and(|len| {
-                compression::decompress(self.stored_bytes(), &mut vec![0; len]).is_ok()
-            })
+            || Compressed::parse(self.form, self.bytes).is_some_and(Compressed::is_readable)
     }
 }

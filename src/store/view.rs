@@ -9,6 +9,7 @@ use urd_proto::etcdserverpb::{AlarmMember, AlarmType};
 use super::auth::state::Auth;
 use super::compactions::Compactions;
 use super::count::RangeCountCache;
+use super::hashed_blocks::CompactedBlocks;
 use super::members::Members;
 use super::meta::{Stamp, StoreMeta};
 use super::migration::{Hold, MigrationRecord};
@@ -47,6 +48,11 @@ impl View {
 
     pub(super) fn range_count_cache(&self) -> &Arc<RangeCountCache> {
         &self.0.state.range_count_cache
+    }
+
+    /// `None` while a migration may still add changes at past revisions.
+    pub(super) fn compacted_blocks(&self) -> Option<Arc<CompactedBlocks>> {
+        (!self.0.state.is_copying()).then(|| Arc::clone(&self.0.state.compacted_blocks))
     }
 
     /// The raised alarms of a kind; of all kinds for [`AlarmType::None`].

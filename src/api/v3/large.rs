@@ -6,6 +6,7 @@
 
 use std::future::poll_fn;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
@@ -13,7 +14,7 @@ use urd_base::ids::Revision;
 use urd_base::limits;
 use urd_base::race::after;
 use urd_proto::etcdserverpb::ResponseHeader;
-use urd_rpc::fair::{Credit, Share};
+use urd_rpc::fair::{Credit, HeldMemory, MemoryPressure, Share};
 use urd_rpc::reply::{Reply, ReplyStream, unless_cancelled};
 use urd_rpc::slow::SlowCallDetails;
 use urd_rpc::status::{CANCELLED, Code, Status};
@@ -180,6 +181,10 @@ pub(super) trait Parts: Send + 'static {
     fn left(&self) -> u64;
     /// Encodes about `bytes` more.
     fn part(&mut self, bytes: usize) -> Checked<Bytes>;
+    /// The memory that it keeps for the next part.
+    fn held_bytes(&self) -> usize;
+    /// Frees memory that only saves CPU time.
+    fn drop_cache(&mut self) {}
 }
 
 impl Parts for LargeMessage {
@@ -189,6 +194,14 @@ impl Parts for LargeMessage {
 
     fn part(&mut self, bytes: usize) -> Checked<Bytes> {
         self.part(bytes)
+    }
+
+    fn held_bytes(&self) -> usize {
+        self.cached_bytes()
+    }
+
+    fn drop_cache(&mut self) {
+        self.drop_cache();
     }
 }
 
@@ -216,6 +229,8 @@ pub(super) async fn send<N: Tasks, M: Parts>(
     stream.begin_message(message_bytes);
     let mut credit = Credit::default();
     let mut sent_bytes = 0;
+    let memory = node.state().turns.memory();
+    let mut charge = HeldMemory::new(Arc::clone(memory));
     while message.left() > 0 {
         let Some(wanted_bytes) = wait_for_capacity(node, stream, stall_guard).await else { break };
         let granted_bytes = node.state().turns.next_part(share, &mut credit, wanted_bytes).await;
@@ -226,6 +241,10 @@ pub(super) async fn send<N: Tasks, M: Parts>(
         let part;
         (message, part) =
             run_read_step(node, message, move |message| message.part(part_bytes)).await?;
+        if memory.pressure() != MemoryPressure::Low {
+            message.drop_cache();
+        }
+        charge.set(message.held_bytes());
         sent_bytes += part.len() as u64;
         assert_eq!(
             sent_bytes + message.left(),

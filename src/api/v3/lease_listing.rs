@@ -1,12 +1,15 @@
 //! Responses that list all leases, or the keys of one. A long list is measured first and then sent in
 //! parts, like a [`large`] range, so it is never in memory as a whole.
 
+use std::sync::Arc;
+
 use bytes::{Bytes, BytesMut};
 use prost::encoding::{WireType, encode_key, encode_varint, message};
 use urd_base::ids::LeaseId;
 use urd_base::limits;
 use urd_proto::etcdserverpb::LeaseStatus;
 use urd_rpc::encoded::Encoded;
+use urd_rpc::fair::HeldMemory;
 use urd_rpc::reply::{Reply, unless_cancelled};
 use urd_rpc::status::{Code, Status};
 use urd_store::{Checked, View};
@@ -44,6 +47,10 @@ impl Listing {
 
     pub(super) fn of_keys(view: View, id: LeaseId) -> Self {
         Self { view, next: Some(Position::Key(id, Vec::new())) }
+    }
+
+    fn position_bytes(&self) -> usize {
+        if let Some(Position::Key(_, key)) = &self.next { key.len() } else { 0 }
     }
 
     /// Encodes about `bytes` of the next items, and at least one.
@@ -97,19 +104,22 @@ impl Listing {
     ) -> Result<Prepared, Status> {
         stall_guard.wait(node, until_uncongested(node, reply)).await??;
         let head_bytes = Bytes::copy_from_slice(head.payload());
-        let ((mut rest, begun), ()) = run_read_step(node, (self.clone(), head), |(rest, out)| {
+        let ((rest, begun), ()) = run_read_step(node, (self.clone(), head), |(rest, out)| {
             rest.append(limits::RANGE_AT_ONCE_BYTES, out.buffer())
         })
         .await?;
         if rest.next.is_none() {
             return Ok(Prepared::Whole(begun));
         }
-        let mut bytes = begun.payload_len();
-        drop(begun);
+        // Keys may be long, so the call waits for its turn without any, and then starts over.
+        drop((rest, begun));
+        let (mut rest, mut bytes) = (self.clone(), head_bytes.len());
+        let mut position_charge = HeldMemory::new(Arc::clone(node.state().turns.memory()));
         let measure_slice = move || {
             let mut slice = BytesMut::new();
             rest.append(limits::RANGE_SLICE_BYTES, &mut slice)?;
             bytes += slice.len();
+            position_charge.set(rest.position_bytes());
             Ok(rest.next.is_none().then_some(bytes))
         };
         let share = reply.scheduler_share();
@@ -142,6 +152,10 @@ struct Message {
 impl Parts for Message {
     fn left(&self) -> u64 {
         self.left
+    }
+
+    fn held_bytes(&self) -> usize {
+        self.listing.position_bytes()
     }
 
     fn part(&mut self, bytes: usize) -> Checked<Bytes> {

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use urd_base::ids::{Index, Revision, Term};
+use urd_base::version::Version;
 use urd_proto::etcdserverpb::PutRequest;
 use urd_proto::etcdserverpb::request_op::Request;
 use urd_wal::disk::memory::MemoryDisk;
@@ -104,7 +105,7 @@ fn damaged_values_are_found() {
     };
     let value = request.value.to_vec();
     let refused = Err(DecodeError::Value);
-    for cut in [1, 5, value.len() - 1] {
+    for cut in [1, 5, 9, value.len() - 1] {
         assert_eq!(Batch::decode(with(value[..cut].to_vec())), refused, "{cut} bytes");
     }
     assert_eq!(Batch::decode(with([&value[..], b"x"].concat())), refused, "one byte more");
@@ -123,6 +124,29 @@ fn damaged_values_are_found() {
         }
     }
     assert!(readable < value.len(), "some damage makes a value unreadable");
+}
+
+#[test]
+fn the_form_follows_the_cluster_version_and_the_length() {
+    let mut random = fastrand::Rng::with_seed(1);
+    let long_text = Bytes::from(text(20_000).repeat(4));
+    let digits: Bytes = (0..80_000).map(|_| random.digit(16) as u8).collect();
+    let cases = [(13, &long_text, 1), (14, &text(9000), 2), (14, &long_text, 3), (14, &digits, 2)];
+    for (version, value, form) in cases {
+        let plain = long_put("a", value.clone());
+        let request = crate::compressed::put(&plain, Version(version)).expect("it shrinks");
+        assert_eq!(request.value[0], form);
+        let mut damaged = request.value.to_vec();
+        damaged[2] ^= 1;
+        let damaged = PutRequest { value: damaged.into(), ..request.clone() };
+        assert!(Batch::check(entry(&Command::CompressedPut(damaged))).is_err());
+        let [one, other] = [Command::Put(plain), Command::CompressedPut(request)].map(|command| {
+            let mut feed = Feed::new();
+            ok(feed.apply(&command));
+            (feed.view().range(&range("a", "")).unwrap(), feed.view().hash_kv(Revision(0)).unwrap())
+        });
+        assert!(one == other, "form {form}");
+    }
 }
 
 /// Releases that know only plain values refuse the format.

@@ -192,12 +192,15 @@ fn a_downgrade_lasts_until_it_is_canceled() {
 }
 
 #[test]
-fn a_restored_cluster_begins_with_a_version_that_the_previous_release_understands() {
-    let mut store = three();
-    store.engine.insert(VERSION_KEY, &[SUPPORTED_VERSIONS.highest.0]).unwrap();
-    store.begin_cluster(&[first(1, "a")]).unwrap();
-    // Members that adjacent releases have restored must agree on it.
-    assert_eq!(store.members().version(), urd_base::version::Version(12));
+fn a_restored_cluster_begins_with_a_version_that_all_who_can_read_its_data_understand() {
+    for (before, after) in [(13, 12), (14, 14)] {
+        let mut store = three();
+        store.engine.insert(VERSION_KEY, &[before]).unwrap();
+        store.state.reload_members(&store.engine).unwrap();
+        store.begin_cluster(&[first(1, "a")]).unwrap();
+        // Members that adjacent releases have restored must agree on it.
+        assert_eq!(store.members().version().0, after);
+    }
 }
 
 #[test]

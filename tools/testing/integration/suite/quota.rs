@@ -351,6 +351,25 @@ async fn the_alarm_ends_by_itself_once_there_is_space() {
     assert_eq!(log.matches(disarming).count(), 2, "{log}");
 }
 
+/// Each round nearly fills the quota, so its first put fits only once the compaction is complete.
+#[tokio::test]
+async fn a_put_at_the_quota_waits_for_an_accepted_compaction() {
+    if only_urd("etcd needs a defragmentation") {
+        return;
+    }
+    let server = launch(Program::Subject).start();
+    let mut client = Client::connect(&server.endpoint()).await;
+    let value = vec![7; VALUE_BYTES];
+    for round in 0..5 {
+        let mut revision = 0;
+        for _ in usize::from(round > 0)..QUOTA as usize / VALUE_BYTES - 1 {
+            let response = client.put(put_request("key", &value)).await.expect("a put");
+            revision = response.header.expect("a header").revision;
+        }
+        client.compact(pb::CompactionRequest { revision, physical: false }).await.expect("compact");
+    }
+}
+
 #[tokio::test]
 async fn a_negative_quota_disables_the_quota() {
     let launch = Launch::new(Program::Subject).argument("--quota-backend-bytes=-1");
