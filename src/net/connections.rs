@@ -355,6 +355,7 @@ impl Connections {
 
     fn check_connections(&self, now: Instant, tick: u64) {
         let memory = &self.options.memory;
+        memory.move_ceiling(now, self.options.tick);
         let has_stalled_uploads = memory.check_uploads(now, self.options.tick);
         let may_have_stalled = has_stalled_uploads
             || memory.waiting_uploads() > 0

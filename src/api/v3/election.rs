@@ -196,7 +196,7 @@ enum LeaderMessage {
 impl LeaderMessage {
     fn new(node: &impl Tasks, leader: LeaderResponse) -> Self {
         let whole = Encoded::new(&leader);
-        let Some(kv) = leader.kv.filter(|_| long_message::must_split(node, &whole)) else {
+        let Some(kv) = leader.kv.filter(|_| long_message::must_split(node, &whole, 0)) else {
             return Self::Whole(whole);
         };
         let view = node.published().view.clone();

@@ -8,7 +8,6 @@ use std::cell::RefCell;
 use std::future::poll_fn;
 
 use bytes::Bytes;
-use urd_base::limits;
 use urd_rpc::encoded::Encoded;
 use urd_rpc::fair::{MemoryPressure, Share};
 use urd_rpc::reply::ReplyStream;
@@ -18,9 +17,12 @@ use urd_store::Checked;
 use super::stalls::StallGuard;
 use crate::node::{Tasks, run_read_step};
 
-/// Whether `message` must be [sent in parts](send_in_parts).
-pub(super) fn must_split(node: &impl Tasks, message: &Encoded) -> bool {
-    message.payload_len() > limits::RANGE_AT_ONCE_BYTES
+/// A message up to this size is never split.
+const WHOLE_BYTES_MAX: usize = 4096;
+
+/// Whether `message` must be [sent in parts](send_in_parts), if its stream takes `free_bytes`.
+pub(super) fn must_split(node: &impl Tasks, message: &Encoded, free_bytes: usize) -> bool {
+    message.payload_len() > free_bytes.max(WHOLE_BYTES_MAX)
         && node.state().turns.memory().pressure() != MemoryPressure::Low
 }
 

@@ -28,9 +28,8 @@ use crate::read::WaitingRead;
 
 /// Protobuf's field number of `RangeStreamResponse.range_response`.
 const RESPONSE_FIELD: u32 = 1;
-/// The smallest and the largest budget for a message under memory pressure.
-const SCARCE_BYTES_MIN: usize = 4096;
-const SCARCE_BYTES_MAX: usize = limits::RANGE_AT_ONCE_BYTES / 2;
+/// The smallest budget for a message under memory pressure.
+const SCARCE_BYTES_MIN: usize = 2048;
 
 pub(super) fn call<N: LogAccess + MaintenanceAccess>(
     node: &Rc<N>,
@@ -89,13 +88,14 @@ async fn send<N: Tasks>(
         let bytes = if turns.memory().pressure() == MemoryPressure::Low {
             limits::RANGE_SLICE_BYTES
         } else {
-            free_bytes.clamp(SCARCE_BYTES_MIN, SCARCE_BYTES_MAX)
+            // The other half is for the key-value that crosses the budget.
+            (free_bytes / 2).clamp(SCARCE_BYTES_MIN, limits::RANGE_SLICE_BYTES)
         };
         let start = scan.clone();
         let (message, is_last);
         (scan, (message, is_last)) =
             run_read_step(node, scan, move |scan| next_message(scan, bytes, header)).await?;
-        if long_message::must_split(node, &message) {
+        if long_message::must_split(node, &message, free_bytes) {
             drop(message);
             let encode = move || Ok(next_message(&mut start.clone(), bytes, header)?.0);
             long_message::send_in_parts(node, stream, share, stall_guard, encode).await?;

@@ -2,8 +2,12 @@
 //!
 //! Connections count what they hold. If they hold too much together, each may hold less from then
 //! on ([`MemoryPressure`]), and a large response is encoded only as fast as its connection takes it.
-//! So it waits for its own client, and never for memory that another may keep. Large requests wait
-//! for their [admission](super::admission).
+//! Large requests wait for their [admission](super::admission).
+//!
+//! A response can still exceed what its connection takes, for example by one long key. So large reads
+//! also pause at a *ceiling*. Nobody can tell which memory will be freed, and a fixed ceiling could
+//! stop them for ever. It therefore rises slowly while it is reached, which bounds the excess by the
+//! time that it takes to reset stalled clients.
 //!
 //! The state of connections and streams, and that of watchers, are counted separately. They last as
 //! long as clients like, and would otherwise keep the member under pressure while nothing is in
@@ -22,6 +26,9 @@ use super::shares::Shares;
 /// small requests cost nothing.
 const CHANGE_BYTES_MIN: usize = 8 * 1024;
 
+/// The ceiling takes this many ticks to rise by the whole budget. Stalled clients get at most 10.
+const CEILING_STEPS: usize = 16;
+
 /// The memory budget for requests and responses. All shards share it.
 #[derive(Debug)]
 pub struct MemoryBudget {
@@ -29,6 +36,9 @@ pub struct MemoryBudget {
     used_bytes: AtomicUsize,
     /// Bytes reserved for the decoded form of requests: the sum for each [`DecodedPool`].
     decoded_bytes: [AtomicUsize; 3],
+    /// The ceiling, if that is above the budget.
+    ceiling_bytes: AtomicUsize,
+    ceiling_moved_at: Mutex<Option<Instant>>,
     /// The state of connections and streams, which is not part of `used_bytes`.
     connection_bytes: AtomicUsize,
     connections: AtomicUsize,
@@ -70,6 +80,8 @@ impl MemoryBudget {
             process_limit_bytes: AtomicU64::new(limit),
             used_bytes: AtomicUsize::new(0),
             decoded_bytes: Default::default(),
+            ceiling_bytes: AtomicUsize::new(0),
+            ceiling_moved_at: Mutex::default(),
             connection_bytes: AtomicUsize::new(0),
             connections: AtomicUsize::new(0),
             connections_when_full: AtomicUsize::new(usize::MAX),
@@ -127,8 +139,24 @@ impl MemoryBudget {
         }
     }
 
+    /// Whether the ceiling is reached, at which large reads pause.
     pub fn is_exhausted(&self) -> bool {
-        self.used() >= self.requests_budget()
+        self.used() >= self.ceiling()
+    }
+
+    fn ceiling(&self) -> usize {
+        self.ceiling_bytes.load(Relaxed).max(self.requests_budget())
+    }
+
+    /// Moves the ceiling to one step above the memory in use, but raises it by no more than a step.
+    /// All shards call this periodically, and one call in each `interval` counts.
+    pub fn move_ceiling(&self, now: Instant, interval: Duration) {
+        let mut moved_at = self.ceiling_moved_at.lock().unwrap_or_else(PoisonError::into_inner);
+        if moved_at.is_none_or(|at| now.saturating_duration_since(at) >= interval) {
+            *moved_at = Some(now);
+            let step_bytes = self.budget() / CEILING_STEPS;
+            self.ceiling_bytes.store(self.used().min(self.ceiling()) + step_bytes, Relaxed);
+        }
     }
 
     /// Bytes that the state of all connections and streams may use. It ignores requests, so that a
@@ -190,7 +218,7 @@ impl MemoryBudget {
         self.admission().waiting()
     }
 
-    /// Number of large reads that are queued for their turn.
+    /// Number of large reads that are queued for CPU time, or for memory.
     pub fn waiting(&self) -> usize {
         self.waiting_reads.load(Relaxed)
     }
@@ -357,6 +385,24 @@ mod tests {
     use super::*;
 
     const MIB: usize = 1 << 20;
+
+    #[test]
+    fn memory_that_is_never_freed_pauses_reads_only_for_a_while() {
+        let memory = Arc::new(MemoryBudget::new(64 * MIB as u64));
+        let mut held = HeldMemory::new(Arc::clone(&memory));
+        let (mut now, interval) = (Instant::now(), Duration::from_secs(1));
+        let mut tick = || {
+            now += interval;
+            // As two shards do.
+            (0..2).for_each(|_| memory.move_ceiling(now, interval));
+            memory.is_exhausted()
+        };
+        held.set(19 * MIB);
+        assert_eq!([(); 6].map(|()| tick()), [true, true, true, false, false, false]);
+        assert_eq!(memory.ceiling(), 20 * MIB);
+        held.set(0);
+        assert!(!tick() && memory.ceiling() == 16 * MIB);
+    }
 
     #[test]
     fn a_large_transaction_is_admitted_whenever_a_small_one_is() {

@@ -69,8 +69,15 @@ pub(in crate::v3::watch) async fn send<N: Tasks>(
             stream.preview_part(&head);
             let mut preview = large.clone();
             while preview.unsent_bytes > 0 {
+                wait_for_capacity(node, stream, &mut preview).await?;
+                node.state().turns.wait_for_turn(share).await;
+                // These parts are dropped at once, so they can be large under any pressure.
+                let memory = Arc::clone(node.state().turns.memory());
+                let encode = move |it: &mut Box<LargeRevision>| {
+                    it.next_part(limits::RANGE_SLICE_BYTES, &memory)
+                };
                 let part;
-                (preview, part) = next_part(node, stream, preview, share, &mut credit).await?;
+                (preview, part) = run_read_step(node, preview, encode).await?;
                 stream.preview_part(&part);
             }
         }
