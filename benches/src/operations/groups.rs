@@ -139,6 +139,7 @@ fn documents(
     requests: [u64; 3],
 ) -> io::Result<Vec<f64>> {
     let line = documents_line(bytes, count);
+    session.wait_for_cluster_version();
     session.load(&format!("{line} --total=10"))?;
     let measure = |(kind, requests)| {
         let only = format!("--put-weight=0 --get-weight=0 --list-weight=0 --{kind}-weight=1");
@@ -149,6 +150,7 @@ fn documents(
 
 fn upkeep(session: &mut Session<'_>) -> io::Result<Vec<f64>> {
     const REPEATS: u32 = 3;
+    session.wait_for_cluster_version();
     session.load(&format!("{} --total=10", documents_line(4000, session.scaled(5000))))?;
     session.compact()?;
     let repeated = |step: &dyn Fn() -> io::Result<()>| -> io::Result<f64> {

@@ -23,6 +23,7 @@ use crate::trial::{QUOTA, generate, server_flags};
 const STEP_TIMEOUT: Duration = Duration::from_secs(1200);
 /// A server has finished its background work once it uses less than a twentieth of this interval.
 const QUIET_INTERVAL: Duration = Duration::from_millis(250);
+const CLUSTER_VERSION_WAIT: Duration = Duration::from_secs(6);
 const SETTLING_TIME_MAX: Duration = Duration::from_secs(60);
 
 pub(super) struct Session<'a> {
@@ -69,6 +70,14 @@ impl<'a> Session<'a> {
                 .map(String::from),
         );
         generate(self.benchmark, &flags, STEP_TIMEOUT)
+    }
+
+    /// Waits until a new Urd member has raised its cluster version, which decides how it stores long
+    /// values. A run with reduced sizes only tests the steps, and does not wait.
+    pub(super) fn wait_for_cluster_version(&self) {
+        if self.divisor == 1 {
+            thread::sleep(CLUSTER_VERSION_WAIT);
+        }
     }
 
     /// Puts `count` small keys, in transactions.
