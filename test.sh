@@ -22,7 +22,7 @@ run() {
 
 cargo_test() { run cargo test --locked --all-features --no-fail-fast "$@"; }
 
-# Each start of a member writes 68 MiB, so tests that do not depend on a disk keep their data in memory.
+# Tests that do not depend on a disk keep their data in memory.
 if findmnt -no OPTIONS /dev/shm | grep -qv noexec && (($(df --output=avail /dev/shm | tail -n 1) > 6 << 20)); then
     memory=$(mktemp -d /dev/shm/urd-tests-XXXXXX)
     export URD_TEST_MEMORY=$memory

@@ -258,7 +258,7 @@ fn short_and_long_writes_reach_the_log() {
     on_both(async || {
         let directory = tempfile::tempdir().unwrap();
         let disk = open_disk(directory.path(), &[]).await.unwrap();
-        let options = LogOptions { segment_bytes: 4 << 20, ..LogOptions::new(7) };
+        let options = LogOptions { segment_bytes: 16 << 20, ..LogOptions::new(7) };
         let (mut log, _) = Log::open(disk.clone(), options).await.unwrap();
         let payloads = [100, 9000, 700_000, 100, 20_000].map(|bytes| vec![bytes as u8; bytes]);
         let mut writes = Vec::new();

@@ -9,9 +9,8 @@ use urd_base::ids::Revision;
 use urd_base::mutex::Mutex;
 use urd_engine::{ChangeId, HistoryChange};
 
-use super::changes::ChangeKeyValue;
 use super::crc;
-use super::encoding::{KeyValueFields, KeyValueShape};
+use super::encoding::{KeyValueFields, KeyValueShape, encode_key};
 use super::record::LoadedKeyValue;
 
 /// A replaced version makes the next compaction read this much around it. Tests have little data.
@@ -53,25 +52,28 @@ impl HashedBlocks {
         unhashed.put_i64(id.revision.0);
         unhashed.put_u8(b'_');
         unhashed.put_u64(id.sub.into());
-        if !change.is_live {
-            unhashed.put_u8(b't');
+        let mut joined_bytes = 0;
+        match &LoadedKeyValue::of_change(change) {
+            None => {
+                unhashed.put_u8(b't');
+                encode_key(change.key, unhashed);
+            }
+            Some(live) => {
+                let fields = KeyValueFields::of(live, KeyValueShape::Whole);
+                let value = fields.value();
+                fields.encode_before_value(unhashed);
+                if let Some(value_hash) = value.checksum() {
+                    let hash_before = crc32c_append(block.hash, unhashed);
+                    block.hash = crc::join(hash_before, value_hash, value.len() as u64);
+                    joined_bytes = unhashed.len() + value.len();
+                    unhashed.clear();
+                } else {
+                    value.append_uncompressed(unhashed);
+                }
+                fields.encode_after_value(unhashed);
+            }
         }
-        let checksummed = LoadedKeyValue::of_change(change)
-            .and_then(|live| Some((live, live.record.value.checksum()?)));
-        let bytes = if let Some((live, value_hash)) = &checksummed {
-            let fields = KeyValueFields::of(live, KeyValueShape::Whole);
-            let value_bytes = live.record.value.len();
-            fields.encode_before_value(unhashed);
-            let bytes_before_value = unhashed.len() - len_before;
-            let hash_before_value = crc32c_append(block.hash, unhashed);
-            block.hash = crc::join(hash_before_value, *value_hash, value_bytes as u64);
-            unhashed.clear();
-            fields.encode_after_value(unhashed);
-            bytes_before_value + value_bytes + unhashed.len()
-        } else {
-            ChangeKeyValue(change).encode(unhashed);
-            unhashed.len() - len_before
-        };
+        let bytes = joined_bytes + unhashed.len() - len_before;
         block.last = id;
         block.bytes += bytes as u64;
         block.is_stale |= !change.is_live;

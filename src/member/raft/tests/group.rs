@@ -16,7 +16,6 @@ use urd_proto::etcdserverpb::{Member, PutRequest, RangeRequest};
 use urd_store::command::{BatchBuilder, Command, MemberAdd};
 use urd_store::watch::{event, for_each_change};
 use urd_store::{CommandOutcome, CommandResponse, Store, View};
-use urd_wal::Log;
 use urd_wal::disk::memory::MemoryDisk;
 
 use crate::raft::message;
@@ -149,7 +148,7 @@ impl Group {
         let node = self.nodes.get_mut(&id).expect("a member");
         node.starts += 1;
         let options = urd_wal::LogOptions { segment_bytes: SEGMENT_BYTES, salt: node.starts };
-        let (log, recovered) = block_on(Log::open(node.disk.clone(), options)).expect("a log");
+        let (log, recovered) = block_on(super::open_log(&node.disk, options));
         let opened = block_on(urd_engine::open(&node.disk)).expect("sound files");
         let is_new = opened.statistics().checkpoint == 0;
         let is_first = first.iter().any(|member| member.id == id);

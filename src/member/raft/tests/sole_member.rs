@@ -54,7 +54,7 @@ fn options_of(start: u64) -> DriverOptions {
 
 fn open(disk: &MemoryDisk, start: u64) -> TestDriver {
     let options = urd_wal::LogOptions { segment_bytes: SEGMENT_BYTES, salt: start };
-    let (log, recovered) = block_on(Log::open(disk.clone(), options)).unwrap();
+    let (log, recovered) = block_on(super::open_log(disk, options));
     let mut driver = Driver::open(&options_of(start), log, &recovered, first_store()).unwrap();
     driver.campaign_if_alone().unwrap();
     driver
@@ -280,7 +280,7 @@ fn acknowledged_puts_survive_power_cuts() {
 fn open_both(disk: &MemoryDisk, start: u64) -> Option<Result<TestDriver, Fatal>> {
     let opened = unless_crashed(disk, urd_engine::open(disk))?.unwrap();
     let options = urd_wal::LogOptions { segment_bytes: SEGMENT_BYTES, salt: start };
-    let (log, recovered) = unless_crashed(disk, Log::open(disk.clone(), options))?.unwrap();
+    let (log, recovered) = unless_crashed(disk, super::open_log(disk, options))?;
     let mut store = Store::open(opened).unwrap();
     if store.statistics().checkpoint == 0 {
         store.bootstrap(&[first()]).unwrap();
@@ -443,8 +443,9 @@ fn settle_unless_crashed(
 /// Proposes twenty puts until the disk crashes. Returns the number of acknowledged ones.
 fn run_until_crash(disk: &MemoryDisk) -> u32 {
     let options = urd_wal::LogOptions { segment_bytes: SEGMENT_BYTES, salt: 1 };
-    let Some(opened) = unless_crashed(disk, Log::open(disk.clone(), options)) else { return 0 };
-    let (log, recovered) = opened.unwrap();
+    let Some((log, recovered)) = unless_crashed(disk, super::open_log(disk, options)) else {
+        return 0;
+    };
     let mut driver = TestDriver::open(&options_of(1), log, &recovered, first_store()).unwrap();
     driver.campaign_if_alone().unwrap();
     let mut count = 0;

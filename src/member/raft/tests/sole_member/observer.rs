@@ -40,7 +40,7 @@ impl ApplyObserver for Recorder {
 fn observed(disk: &MemoryDisk, start: u64, needed: u64) -> (TestDriver, Seen, Rc<Cell<u64>>) {
     let opened = block_on(urd_engine::open(disk)).unwrap();
     let options = urd_wal::LogOptions { segment_bytes: SEGMENT_BYTES, salt: start };
-    let (log, recovered) = block_on(Log::open(disk.clone(), options)).unwrap();
+    let (log, recovered) = block_on(crate::raft::tests::open_log(disk, options));
     let mut store = Store::open(opened).unwrap();
     if store.statistics().checkpoint == 0 {
         store.bootstrap(&[first()]).unwrap();
