@@ -3,9 +3,10 @@
 //! As in etcd, a member checks the quota before it proposes a request, with the size of its data.
 //! Once the alarm is raised, all members reject such requests (`store::alarm`) until there is space
 //! again (`member::quota`) or a client disarms it. The size counts the data that are kept, so a
-//! compaction is enough to free space. Deletions and compactions are always allowed. A request
-//! that fits only after an accepted compaction waits for it, however long its jobs are kept from the
-//! CPU or the disk.
+//! compaction is enough to free space. Deletions and compactions are always allowed.
+//!
+//! On a busy host, a compaction's jobs may lag. Until they have removed its revisions, the data may
+//! therefore exceed the quota by half, and the member slows down writes instead (`member::upkeep`).
 //!
 //! The same requests are rejected while the disks of too many voters are full (`member::reserve`).
 //! That raises no alarm.
@@ -14,30 +15,24 @@
 //! only in memory.
 
 use std::rc::Rc;
-use std::time::Duration;
 
 use prost::Message;
 use urd_base::error::Unavailable;
 use urd_base::ids::MemberId;
-use urd_base::race::after;
 use urd_proto::etcdserverpb::alarm_request::AlarmAction;
 use urd_proto::etcdserverpb::request_op::Request;
 use urd_proto::etcdserverpb::{AlarmRequest, AlarmType, PutRequest, RequestOp, TxnRequest};
-use urd_rpc::reply::{Reply, Respond, callback, unless_cancelled};
+use urd_rpc::reply::{Respond, callback};
 use urd_store::command::{Command, CommandKind};
 use urd_store::command_rules::Growth;
 use urd_store::{View, v2};
 
-use crate::node::{LogAccess, StateAccess, Tasks, with_timeout};
+use crate::node::{LogAccess, StateAccess};
 
 /// Bytes that each put counts against the quota, in addition to the lengths of its key and its
 /// value.
 const KEY_COST: u64 = 256;
 pub const LEASE_COST: u64 = 64;
-/// How often a call checks whether a compaction has removed its revisions.
-pub(crate) const REMOVAL_POLL_INTERVAL: Duration = Duration::from_millis(5);
-/// The longest wait for a compaction, after which the request is refused.
-const COMPACTION_WAIT_MAX: Duration = Duration::from_secs(30);
 
 pub fn put_cost(request: &PutRequest) -> u64 {
     KEY_COST + (request.key.len() + request.value.len()) as u64
@@ -97,44 +92,19 @@ pub fn alarm_to_raise(view: &View, member: MemberId) -> Option<AlarmRequest> {
 
 /// Whether a request of `cost` bytes exceeds the quota, or the space on the disks.
 pub fn is_exceeded<N: StateAccess>(node: &Rc<N>, cost: u64) -> bool {
-    exceeds(node.state().limits.quota_bytes, node.bytes_in_use(), cost)
+    let quota_bytes = node.state().limits.quota_bytes;
+    exceeds(quota_bytes, node.bytes_in_use(), cost) && exceeds_despite_compaction(&**node, cost)
         || cost > 0 && node.refuses_growth()
 }
 
-/// Waits until the compactions that were accepted so far have freed their space, unless that cannot
-/// help a request.
-pub async fn until_compacted<N: Tasks>(node: &N) {
-    let compacted = node.published().view.compacted();
-    let may_help = || {
-        let view = &node.published().view;
-        view.finished_compaction() < compacted
-            && !view.has_alarm(AlarmType::Nospace)
-            && !node.refuses_growth()
-    };
-    let wait = async {
-        while may_help() {
-            node.sleep(REMOVAL_POLL_INTERVAL).await;
-        }
-    };
-    with_timeout(node, COMPACTION_WAIT_MAX, wait, || ()).await;
-}
-
-/// For a request that fails [`is_exceeded`]'s check. Calls `propose` if a compaction makes space for
-/// it, and otherwise [refuses](refuse) it.
 #[cold]
-pub fn wait_for_space<N: LogAccess>(
-    node: &Rc<N>,
-    cost: u64,
-    reply: Box<dyn Reply>,
-    propose: impl FnOnce(&Rc<N>, Box<dyn Reply>) + 'static,
-) {
-    node.spawn_with(|node| async move {
-        match unless_cancelled(&*reply, after(until_compacted(&*node), Ok(()))).await {
-            Err(status) => reply.fail(status),
-            Ok(()) if is_exceeded(&node, cost) => refuse(&node, reply),
-            Ok(()) => propose(&node, reply),
-        }
-    });
+fn exceeds_despite_compaction(node: &impl StateAccess, cost: u64) -> bool {
+    let view = &node.published().view;
+    let quota_bytes = node.state().limits.quota_bytes;
+    let grace_bytes =
+        if view.finished_compaction() < view.compacted() { quota_bytes / 2 } else { 0 };
+    // The size is read after the view, so it does not include what a finished compaction has removed.
+    exceeds(quota_bytes.saturating_add(grace_bytes), node.bytes_in_use(), cost)
 }
 
 /// The error for a request that fails [`is_exceeded`]'s check.

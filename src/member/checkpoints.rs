@@ -32,7 +32,7 @@ const THROTTLE_FACTOR: f64 = 2.5;
 const URGENT_RATIO: f64 = 0.7;
 /// The longest pause between throttled proposals, reached when unwritten changes or sorted runs are
 /// at twice their limit.
-const THROTTLE_PAUSE_MAX: Duration = Duration::from_millis(200);
+pub(super) const THROTTLE_PAUSE_MAX: Duration = Duration::from_millis(200);
 
 pub(super) struct Checkpoints {
     /// `--snapshot-count`.

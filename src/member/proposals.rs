@@ -154,7 +154,7 @@ impl Proposals {
         // below.
         let log_waits_for_space = upkeep.space.log_write_waits_for_space();
         if !log_waits_for_space
-            && (!is_due || self.must_pause_for_checkpoints(world.now(), driver, upkeep))
+            && (!is_due || self.must_pause_for_checkpoints(world.now(), settings, driver, upkeep))
         {
             return ProposalAttempt::Postponed;
         }
@@ -235,11 +235,12 @@ impl Proposals {
         failed
     }
 
-    /// Returns true if the next entry has to wait, because checkpoints or merges do not keep up
+    /// Returns true if the next entry has to wait, because the engine's jobs do not keep up
     /// with the writes.
     fn must_pause_for_checkpoints(
         &mut self,
         now: Instant,
+        settings: &MemberSettings,
         driver: &MemberDriver<impl Disk>,
         upkeep: &MemberUpkeep<impl Disk>,
     ) -> bool {
@@ -247,7 +248,7 @@ impl Proposals {
             return true;
         }
         // Let this entry through. The pause delays the next one.
-        let pause = upkeep.checkpoints.throttle_pause(&driver.statistics());
+        let pause = upkeep.throttle_pause(settings, driver);
         RarePath::Throttled.mark_test_coverage_if(pause.is_some());
         self.paused_until = pause.map(|pause| now + pause);
         false

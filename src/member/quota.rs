@@ -51,6 +51,12 @@ impl Quota {
         u64::try_from(self.bytes).ok().filter(|bytes| *bytes > 0)
     }
 
+    /// The fraction of the quota by which `in_use` exceeds it, if it does.
+    pub(super) fn excess(self, in_use: u64) -> Option<f64> {
+        let bytes = self.bytes()?;
+        Some(in_use.checked_sub(bytes)? as f64 / bytes as f64)
+    }
+
     /// Whether `in_use` is far enough below the quota that the alarm would not soon be raised
     /// again.
     fn has_space(self, in_use: u64) -> bool {

@@ -10,13 +10,14 @@ use urd_proto::etcdserverpb::AlarmType;
 use urd_store::{EngineStatistics, View, storage};
 use urd_wal::disk::Disk;
 
-use crate::checkpoints::Checkpoints;
+use crate::checkpoints::{Checkpoints, THROTTLE_PAUSE_MAX};
 use crate::defragmentation::{DefragmentationRequests, DefragmentationStatus, Defragmenter};
 use crate::disk_space::DiskSpace;
 use crate::failure::MemberFailure;
 use crate::quota::QuotaWatch;
 use crate::raft::LogSize;
 use crate::reserve;
+use crate::settings::MemberSettings;
 use crate::waiters::MemberDriver;
 use crate::world::{Measurement, MemberEvent, World};
 
@@ -69,6 +70,19 @@ impl<D: Disk> MemberUpkeep<D> {
     /// Whether the member must take no further writes until a checkpoint has freed memory.
     pub(super) fn is_memory_full(&self, driver: &MemberDriver<impl Disk>) -> bool {
         self.checkpoints.is_memory_full(&driver.statistics())
+    }
+
+    /// The pause between two proposals that lets the engine's jobs catch up. `None` if not needed.
+    pub(super) fn throttle_pause(
+        &self,
+        settings: &MemberSettings,
+        driver: &MemberDriver<impl Disk>,
+    ) -> Option<Duration> {
+        let sizes = driver.statistics();
+        let quota_pause = (settings.quota.excess(sizes.bytes_in_use))
+            .filter(|_| driver.store().pending_compaction().is_some())
+            .map(|excess| THROTTLE_PAUSE_MAX.mul_f64((4.0 * excess).min(1.0)));
+        self.checkpoints.throttle_pause(&sizes).max(quota_pause)
     }
 
     /// Whether more data could leave no space for deletions. A log without a next segment gets one

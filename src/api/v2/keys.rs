@@ -206,11 +206,7 @@ async fn write<N: LogAccess>(
     if change.path.len() + change.value.len() > node.state().limits.request_bytes {
         return Err(internal_error(REQUEST_TOO_LARGE));
     }
-    let lacks_space = || !action.deletes() && quota::is_exceeded(node, quota::v2_cost(&change));
-    if lacks_space() {
-        Box::pin(quota::until_compacted(&**node)).await;
-    }
-    if lacks_space() {
+    if !action.deletes() && quota::is_exceeded(node, quota::v2_cost(&change)) {
         // Wait until the NOSPACE alarm is raised, if it is due. The reply is always an error, and
         // is not needed.
         response_to(|reply| quota::refuse(node, reply)).await.ok();

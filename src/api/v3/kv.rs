@@ -6,7 +6,7 @@
 
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use prost::Message;
@@ -83,13 +83,15 @@ pub fn put<N: LogAccess>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
     let checked = decode_valid(message, validate::put)
         .and_then(|request| check_size(node, message).map(|()| request));
     match checked {
+        Ok(request) if quota::is_exceeded(node, quota::put_cost(&request)) => {
+            quota::refuse(node, reply);
+        }
         Ok(request) => {
-            let cost = quota::put_cost(&request);
             match encode_compressed(&**node, message, |it| compressed::put(&request, it)) {
                 Some(compressed) => {
-                    write(node, CommandKind::CompressedPut, &compressed, cost, reply)
+                    node.propose_write(CommandKind::CompressedPut, &compressed, reply)
                 }
-                None => write(node, CommandKind::Put, message, cost, reply),
+                None => node.propose_write(CommandKind::Put, message, reply),
             }
         }
         Err(status) => reply.fail(status),
@@ -116,35 +118,19 @@ pub fn txn<N: LogAccess + MaintenanceAccess>(node: &Rc<N>, message: &Bytes, repl
             }
         }
         Ok(request) => match check_size(node, message) {
-            Ok(()) => {
-                let cost = quota::txn_cost(&request);
-                match encode_compressed(&**node, message, |it| compressed::txn(&request, it)) {
-                    Some(compressed) => {
-                        write(node, CommandKind::CompressedTxn, &compressed, cost, reply)
-                    }
-                    None => write(node, CommandKind::Txn, message, cost, reply),
-                }
+            Ok(()) if quota::is_exceeded(node, quota::txn_cost(&request)) => {
+                quota::refuse(node, reply);
             }
+            Ok(()) => match encode_compressed(&**node, message, |it| compressed::txn(&request, it))
+            {
+                Some(compressed) => {
+                    node.propose_write(CommandKind::CompressedTxn, &compressed, reply)
+                }
+                None => node.propose_write(CommandKind::Txn, message, reply),
+            },
             Err(status) => reply.fail(status),
         },
     }
-}
-
-#[inline]
-fn write<N: LogAccess>(
-    node: &Rc<N>,
-    kind: CommandKind,
-    request: &Bytes,
-    cost: u64,
-    reply: Box<dyn Reply>,
-) {
-    if !quota::is_exceeded(node, cost) {
-        return node.propose_write(kind, request, reply);
-    }
-    let request = request.clone();
-    quota::wait_for_space(node, cost, reply, move |node, reply| {
-        node.propose_write(kind, &request, reply);
-    });
 }
 
 /// Re-encodes a write request with compressed values. `None` if the original `message` is to be
@@ -161,6 +147,9 @@ fn encode_compressed<N: StateAccess, M: Message>(
     let request = version.has(Feature::CompressedValues).then(|| compress(version))??;
     Some(request.encode_to_vec().into())
 }
+
+/// How often a physical compaction checks whether the revisions are removed.
+const REMOVAL_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// `Compact`. A *physical* compaction gets its response after the revisions are removed.
 pub fn compact<N: LogAccess + MaintenanceAccess>(
@@ -179,7 +168,7 @@ pub fn compact<N: LogAccess + MaintenanceAccess>(
                         && node.published().view.finished_compaction() < revision
                         && !reply.cancelled()
                     {
-                        node.sleep(quota::REMOVAL_POLL_INTERVAL).await;
+                        node.sleep(REMOVAL_POLL_INTERVAL).await;
                     }
                     reply.respond(response);
                 });

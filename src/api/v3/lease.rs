@@ -39,18 +39,14 @@ pub fn grant<N: LeaderAccess>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Repl
         Ok(request) => request,
         Err(status) => return reply.fail(status),
     };
-    request.ttl = request.ttl.max(node.state().limits.lease_ttl_min);
-    let propose = move |node: &Rc<N>, reply: Box<dyn Reply>| {
-        if LeaseId(request.id) == Lease::NONE {
-            grant_with_random_id(node, request, reply);
-        } else {
-            node.propose(CommandKind::LeaseGrant, &request.encode_to_vec().into(), reply);
-        }
-    };
     if quota::is_exceeded(node, quota::LEASE_COST) {
-        quota::wait_for_space(node, quota::LEASE_COST, reply, propose);
+        return quota::refuse(node, reply);
+    }
+    request.ttl = request.ttl.max(node.state().limits.lease_ttl_min);
+    if LeaseId(request.id) == Lease::NONE {
+        grant_with_random_id(node, request, reply);
     } else {
-        propose(node, reply);
+        node.propose(CommandKind::LeaseGrant, &request.encode_to_vec().into(), reply);
     }
 }
 

@@ -351,9 +351,9 @@ async fn the_alarm_ends_by_itself_once_there_is_space() {
     assert_eq!(log.matches(disarming).count(), 2, "{log}");
 }
 
-/// Each round nearly fills the quota, so its first put fits only once the compaction is complete.
+/// Each round nearly fills the quota, so its first put would fit only once the compaction is complete.
 #[tokio::test]
-async fn a_put_at_the_quota_waits_for_an_accepted_compaction() {
+async fn an_unfinished_compaction_raises_no_alarm() {
     if only_urd("etcd needs a defragmentation") {
         return;
     }
