@@ -23,6 +23,7 @@ use std::sync::Arc;
 use crc32c::{crc32c, crc32c_append};
 use urd_base::error::Rejected;
 use urd_base::ids::Revision;
+use urd_base::version::Feature;
 use urd_engine::{ChangeId, Checked, HistoryChange, ReplacedVersions};
 
 use super::hashed_blocks::{CompactedBlocks, HashedBlocks};
@@ -192,6 +193,13 @@ impl HashScan {
             // Skip the search for a live key: with nothing compacted or a negative revision, HashKV
             // hashes no compacted version.
             return Ok(Some(compacted));
+        }
+        // etcd's compaction keeps the tombstones of its own revision, so its set is never empty. Members
+        // compare these hashes, and earlier releases lack this rule.
+        if self.compacted_blocks.is_some()
+            && self.view.members().version().has(Feature::ValueChecksums)
+        {
+            return Ok(Some(self.revision));
         }
         let mut reference = compacted;
         let progress = self.live_key_search.run(self.view.snapshot(), budget_bytes, |_| {

@@ -1,22 +1,25 @@
 //! The hash of a compaction reuses that of the previous one.
 
 use urd_base::ids::Revision;
-use urd_proto::etcdserverpb::{CompactionRequest, DeleteRangeRequest, PutRequest};
+use urd_proto::etcdserverpb::{CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest};
 
 use super::generator::text;
-use super::{Feed, ok, put};
+use super::{Feed, ok, put, range};
 use crate::HashScan;
 use crate::command::Command;
 
 /// Compacts at `revision`, checks its hash, and returns the number of steps that this took.
 fn compact(feed: &mut Feed, revision: Revision, is_hashed: bool) -> usize {
     let expected = feed.view().hash_kv(revision).unwrap().unwrap();
+    let all = RangeRequest { revision: revision.0, ..range("\0", "\0") };
+    let has_keys = feed.view().range(&all).unwrap().unwrap().count > 0;
     let request = CompactionRequest { revision: revision.0, physical: false };
     ok(feed.apply(&Command::Compaction(request)));
     let scan = HashScan::before_compaction(feed.view()).filter(|_| is_hashed);
     let Some(mut scan) = scan else { return 0 };
-    let is_done =
-        |_: &usize| scan.step(1000).unwrap().inspect(|it| assert_eq!(*it, expected)).is_some();
+    let is_done = |_: &usize| {
+        scan.step(1000).unwrap().inspect(|it| assert!(*it == expected || !has_keys)).is_some()
+    };
     (1..usize::MAX).find(is_done).unwrap()
 }
 
@@ -65,4 +68,18 @@ fn a_small_compaction_reads_little() {
         steps
     });
     assert!(10 * second < first, "{second} steps after {first}");
+}
+
+#[test]
+fn tombstones_count_as_kept_revisions_as_in_etcd() {
+    let mut feed = Feed::upgraded();
+    for key in ["a", "b"] {
+        ok(feed.apply(&Command::Put(put(key, "1"))));
+    }
+    compact(&mut feed, Revision(3), true);
+    let all = DeleteRangeRequest { key: "a".into(), range_end: "c".into(), prev_kv: false };
+    ok(feed.apply(&Command::DeleteRange(all)));
+    ok(feed.apply(&Command::Compaction(CompactionRequest { revision: 4, physical: false })));
+    let hash = HashScan::before_compaction(feed.view()).unwrap().step(usize::MAX).unwrap();
+    assert_eq!(hash.unwrap().hash, 842_926_332);
 }
