@@ -6,7 +6,7 @@ put() { for n in $(seq "$2"); do etcdctl put "$1" "$n" >/dev/null || wrong "a pu
 checkpoint() { etcdctl defrag >/dev/null || wrong "no checkpoint"; }
 copy() { mkdir -p "$T/$1/member" && cp -r "$T/data/member/$2" "$T/$1/member" || wrong "cp fails"; }
 has_recorded() { ! cmp -s "$T/data/member/snap/urd/log-end" "$T/snap-first/member/snap/urd/log-end"; }
-is_prepared() { [ "$(ls "$T/data/member/wal" | grep -c segment)" = 2 ]; }
+is_prepared() { [ "$(ls "$T/data/member/wal" | grep -cE "segment|fill")" = 2 ]; }
 
 serve "${FIRST[@]}"
 put before 3

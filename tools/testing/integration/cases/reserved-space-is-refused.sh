@@ -7,7 +7,7 @@ URD_TEST_MEMORY= . "$(dirname "$0")/preamble.sh"
 mkdir "$T/data" && mount -t tmpfs -o size=100m,mode=700 none "$T/data" || untried "cannot mount a tmpfs"
 trap 'umount -l "$T/data"; cleanup' EXIT
 shows() { curl -s "http://127.0.0.1:$C/metrics" | grep -qx "$1"; }
-has_next_segment() { find "$T/data" -name '*.segment' -size +8M | grep -q .; }
+has_next_segment() { find "$T/data" -name '*.fill' -size +8M | grep -q .; }
 is_paused() { grep -q "^State:.T" "/proc/$pid/status"; }
 # Replaces the last zeros of the small files with this name by holes, and fills the disk.
 # The member is paused, so that it writes nothing meanwhile.

@@ -18,7 +18,7 @@ use crate::harness::{
     assert_logged, http, incompressible, only_urd, scratch_directory, small_disk, wait_until,
 };
 
-/// Space for the log's first segments (64 MiB each, created in advance) and a little more.
+/// Space for the log's first segments (up to 64 MiB each, created in advance) and a little more.
 pub(super) const DISK_BYTES: u64 = 320 << 20;
 /// Space that stays free.
 const FREE_BYTES: u64 = 2 << 20;
@@ -31,21 +31,25 @@ const PUTS_MAX: usize = 400;
 #[tokio::test]
 #[ignore = "needs root and loop devices"]
 async fn a_full_disk_refuses_writes_and_loses_none() {
-    fill_and_restart(|_| ()).await;
+    fill_and_restart(false).await;
 }
 
 /// There are enough entries for a checkpoint, and no space for it.
 #[tokio::test]
 #[ignore = "needs root and loop devices"]
 async fn a_failed_checkpoint_frees_its_space() {
-    fill_and_restart(|data| wait_for_segment(data, 2)).await;
+    fill_and_restart(true).await;
 }
 
-/// Waits until the log has the space of a segment. Otherwise the server would release a part of it
-/// when the disk is filled.
-fn wait_for_segment(data: &Path, number: u64) {
+/// Fills the first segment, and waits until the log has the space of a full one. Otherwise the server
+/// would release a part of it when the disk is filled.
+async fn outgrow_small_segments(client: &mut Client, data: &Path) {
+    for number in 0..10 {
+        let put = put_request(&format!("key/{number}"), &incompressible(VALUE_BYTES));
+        client.put(put).await.expect("put");
+    }
     wait_until("the log's next segment", READY_TIMEOUT, || {
-        let file = |suffix| data.join(format!("member/wal/{number:016x}.{suffix}")).metadata();
+        let file = |suffix| data.join(format!("member/wal/{:016x}.{suffix}", 3)).metadata();
         let found = file("segment").or_else(|_| file("fill"));
         found.is_ok_and(|found| found.len() == u64::from(urd_base::limits::SEGMENT_BYTES))
     });
@@ -63,12 +67,7 @@ async fn a_disk_is_reported_full_only_while_it_is() {
     let data = disk.path().join("data");
     let server = start(&data);
     let mut client = Client::connect(&server.endpoint()).await;
-    for number in 0..10 {
-        let put = put_request(&format!("key/{number}"), &incompressible(VALUE_BYTES));
-        client.put(put).await.expect("put");
-    }
-    // The puts have filled the small first segment.
-    wait_for_segment(&data, 3);
+    outgrow_small_segments(&mut client, &data).await;
     disk::fill(disk.path(), FREE_BYTES).expect("fill the disk");
     let refused = client.defragment(pb::DefragmentRequest {}).await;
     assert_eq!(refused.expect_err("a defragmentation without space").message(), FULL);
@@ -130,7 +129,7 @@ async fn a_leader_with_a_full_disk_transfers_the_leadership() {
 }
 
 /// Calls `before_it` with the data directory before the disk is filled.
-async fn fill_and_restart(before_it: impl FnOnce(&Path)) {
+async fn fill_and_restart(has_full_segment: bool) {
     if only_urd("it ends when its log cannot grow") {
         return;
     }
@@ -140,7 +139,9 @@ async fn fill_and_restart(before_it: impl FnOnce(&Path)) {
     let mut server = start(&data);
     let mut client = Client::connect(&server.endpoint()).await;
     client.put(put_request("before", b"the disk was full")).await.expect("put");
-    before_it(&data);
+    if has_full_segment {
+        outgrow_small_segments(&mut client, &data).await;
+    }
     disk::fill(disk.path(), FREE_BYTES).expect("fill the disk");
     let acknowledged = put_until_refused(&mut client).await;
     println!("{acknowledged} puts of 1 MiB went in before the first was refused");
