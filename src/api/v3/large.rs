@@ -181,9 +181,10 @@ pub(super) trait Parts: Send + 'static {
     fn left(&self) -> u64;
     /// Encodes about `bytes` more.
     fn part(&mut self, bytes: usize) -> Checked<Bytes>;
-    /// The memory that it keeps for the next part.
-    fn held_bytes(&self) -> usize;
-    /// Frees memory that only saves CPU time.
+    /// Memory that only saves CPU time for the next part.
+    fn cached_bytes(&self) -> usize {
+        0
+    }
     fn drop_cache(&mut self) {}
 }
 
@@ -196,7 +197,7 @@ impl Parts for LargeMessage {
         self.part(bytes)
     }
 
-    fn held_bytes(&self) -> usize {
+    fn cached_bytes(&self) -> usize {
         self.cached_bytes()
     }
 
@@ -241,10 +242,10 @@ pub(super) async fn send<N: Tasks, M: Parts>(
         let part;
         (message, part) =
             run_read_step(node, message, move |message| message.part(part_bytes)).await?;
-        if memory.pressure() != MemoryPressure::Low {
+        if memory.pressure() == MemoryPressure::Severe {
             message.drop_cache();
         }
-        charge.set(message.held_bytes());
+        charge.set(message.cached_bytes());
         sent_bytes += part.len() as u64;
         assert_eq!(
             sent_bytes + message.left(),

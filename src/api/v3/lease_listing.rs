@@ -1,24 +1,22 @@
 //! Responses that list all leases, or the keys of one. A long list is measured first and then sent in
 //! parts, like a [`large`] range, so it is never in memory as a whole.
 
-use std::sync::Arc;
-
 use bytes::{Bytes, BytesMut};
 use prost::encoding::{WireType, encode_key, encode_varint, message};
 use urd_base::ids::LeaseId;
 use urd_base::limits;
 use urd_proto::etcdserverpb::LeaseStatus;
 use urd_rpc::encoded::Encoded;
-use urd_rpc::fair::HeldMemory;
+use urd_rpc::fair::Share;
 use urd_rpc::reply::{Reply, unless_cancelled};
 use urd_rpc::status::{Code, Status};
 use urd_store::{Checked, View};
 
 use super::answers::until_uncongested;
 use super::large::{self, Parts};
-use super::maintenance::run_in_turns;
 use super::stalls::StallGuard;
 use crate::node::{Tasks, run_read_step};
+use crate::workspace::Workspace;
 
 /// Protobuf's field numbers of `LeaseLeasesResponse.leases` and `LeaseTimeToLiveResponse.keys`.
 const LEASES_FIELD: u32 = 2;
@@ -80,12 +78,14 @@ impl Listing {
     /// Sends `head`, which has the other fields of the response, followed by the list.
     pub(super) async fn answer<N: Tasks>(self, node: &N, head: Encoded, reply: Box<dyn Reply>) {
         let mut stall_guard = StallGuard::new(node, "response");
-        match self.prepare(node, head, &*reply, &mut stall_guard).await {
+        let mut workspace = Workspace::new(node);
+        match self.prepare(node, head, &*reply, &mut stall_guard, &mut workspace).await {
             Err(status) => reply.fail(status),
             Ok(Prepared::Whole(response)) => reply.unary(response),
             Ok(Prepared::Measured(message)) => {
                 let share = reply.scheduler_share();
                 let mut stream = reply.stream();
+                stall_guard.holds(&workspace);
                 match large::send(node, message, &mut *stream, &share, &mut stall_guard).await {
                     Ok(message) if message.left > 0 => {}
                     Ok(_) => stream.finish(Status::OK),
@@ -95,12 +95,38 @@ impl Listing {
         }
     }
 
+    /// The encoded size of the list. Leaves in `workspace` the longest position, which sending keeps too.
+    async fn measure<N: Tasks>(
+        mut self,
+        node: &N,
+        share: &Share,
+        workspace: &mut Workspace,
+    ) -> Result<usize, Status> {
+        let (mut bytes, mut position_bytes_max) = (0, 0);
+        while self.next.is_some() {
+            node.state().turns.wait_for_turn(share).await;
+            workspace.wait_to_grow(node, share).await;
+            let slice_bytes;
+            (self, slice_bytes) = run_read_step(node, self, |rest| {
+                let mut slice = BytesMut::new();
+                rest.append(limits::RANGE_SLICE_BYTES, &mut slice).map(|()| slice.len())
+            })
+            .await?;
+            bytes += slice_bytes;
+            position_bytes_max = self.position_bytes().max(position_bytes_max);
+            // One key is served even if it exceeds the limit of a workspace.
+            workspace.set(position_bytes_max).ok();
+        }
+        Ok(bytes)
+    }
+
     async fn prepare<N: Tasks>(
         self,
         node: &N,
         head: Encoded,
         reply: &dyn Reply,
         stall_guard: &mut StallGuard,
+        workspace: &mut Workspace,
     ) -> Result<Prepared, Status> {
         stall_guard.wait(node, until_uncongested(node, reply)).await??;
         let head_bytes = Bytes::copy_from_slice(head.payload());
@@ -113,21 +139,9 @@ impl Listing {
         }
         // Keys may be long, so the call waits for its turn without any, and then starts over.
         drop((rest, begun));
-        let (mut rest, mut bytes) = (self.clone(), head_bytes.len());
-        let mut position_charge = HeldMemory::new(Arc::clone(node.state().turns.memory()));
-        let measure_slice = move || {
-            let mut slice = BytesMut::new();
-            rest.append(limits::RANGE_SLICE_BYTES, &mut slice)?;
-            bytes += slice.len();
-            position_charge.set(rest.position_bytes());
-            Ok(rest.next.is_none().then_some(bytes))
-        };
-        let share = reply.scheduler_share();
-        let measuring = async {
-            node.state().turns.wait_for_turn(&share).await;
-            run_in_turns(node, &share, measure_slice).await
-        };
-        let bytes = unless_cancelled(reply, measuring).await?;
+        let (share, head_len) = (reply.scheduler_share(), head_bytes.len());
+        let measuring = self.clone().measure(node, &share, workspace);
+        let bytes = head_len + unless_cancelled(reply, measuring).await?;
         let max = limits::RESPONSE_BYTES_MAX;
         if bytes > max {
             let text = format!("etcdserver: the answer is larger than {max} bytes");
@@ -152,10 +166,6 @@ struct Message {
 impl Parts for Message {
     fn left(&self) -> u64 {
         self.left
-    }
-
-    fn held_bytes(&self) -> usize {
-        self.listing.position_bytes()
     }
 
     fn part(&mut self, bytes: usize) -> Checked<Bytes> {

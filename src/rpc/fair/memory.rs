@@ -6,14 +6,14 @@
 //!
 //! A response can still exceed what its connection takes, for example by one long key. So large reads
 //! also pause at a *ceiling*. Nobody can tell which memory will be freed, and a fixed ceiling could
-//! stop them for ever. It therefore rises slowly while it is reached, which bounds the excess by the
-//! time that it takes to reset stalled clients.
+//! stop them for ever. It therefore rises while they get no turn at all, and sinks again while freed
+//! memory lets them go on.
 //!
 //! The state of connections and streams, and that of watchers, are counted separately. They last as
 //! long as clients like, and would otherwise keep the member under pressure while nothing is in
 //! flight. The three [share](super::shares) their memory.
 
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -39,6 +39,8 @@ pub struct MemoryBudget {
     /// The ceiling, if that is above the budget.
     ceiling_bytes: AtomicUsize,
     ceiling_moved_at: Mutex<Option<Instant>>,
+    /// Whether a large read has had a turn since then.
+    has_granted_turn: AtomicBool,
     /// The state of connections and streams, which is not part of `used_bytes`.
     connection_bytes: AtomicUsize,
     connections: AtomicUsize,
@@ -82,6 +84,7 @@ impl MemoryBudget {
             decoded_bytes: Default::default(),
             ceiling_bytes: AtomicUsize::new(0),
             ceiling_moved_at: Mutex::default(),
+            has_granted_turn: AtomicBool::new(false),
             connection_bytes: AtomicUsize::new(0),
             connections: AtomicUsize::new(0),
             connections_when_full: AtomicUsize::new(usize::MAX),
@@ -148,14 +151,19 @@ impl MemoryBudget {
         self.ceiling_bytes.load(Relaxed).max(self.requests_budget())
     }
 
-    /// Moves the ceiling to one step above the memory in use, but raises it by no more than a step.
     /// All shards call this periodically, and one call in each `interval` counts.
     pub fn move_ceiling(&self, now: Instant, interval: Duration) {
         let mut moved_at = self.ceiling_moved_at.lock().unwrap_or_else(PoisonError::into_inner);
         if moved_at.is_none_or(|at| now.saturating_duration_since(at) >= interval) {
             *moved_at = Some(now);
             let step_bytes = self.budget() / CEILING_STEPS;
-            self.ceiling_bytes.store(self.used().min(self.ceiling()) + step_bytes, Relaxed);
+            let (used, ceiling) = (self.used(), self.ceiling());
+            let moved = match (used >= ceiling, self.has_granted_turn.swap(false, Relaxed)) {
+                (false, _) => ceiling.min(used + step_bytes),
+                (true, false) => ceiling + step_bytes,
+                (true, true) => ceiling.saturating_sub(step_bytes / 2),
+            };
+            self.ceiling_bytes.store(moved, Relaxed);
         }
     }
 
@@ -229,6 +237,7 @@ impl MemoryBudget {
 
     pub(super) fn remove_waiting_read(&self) {
         self.waiting_reads.fetch_sub(1, Relaxed);
+        self.has_granted_turn.store(true, Relaxed);
     }
 
     /// Requests that were refused because of this budget.
@@ -402,6 +411,33 @@ mod tests {
         assert_eq!(memory.ceiling(), 20 * MIB);
         held.set(0);
         assert!(!tick() && memory.ceiling() == 16 * MIB);
+    }
+
+    /// Each read takes memory until its stalled client is reset, and there is always another one.
+    #[test]
+    fn the_ceiling_stays_low_while_stalled_clients_replace_each_other() {
+        for (read_bytes, ticks) in [(MIB, 3..4), (MIB, 10..11), (100_000, 3..12), (2 * MIB, 10..13)]
+        {
+            let memory = Arc::new(MemoryBudget::new(128 * MIB as u64));
+            let mut random = SplitMix64::new(1);
+            let (began_at, interval) = (Instant::now(), Duration::from_secs(1));
+            let mut reads = Vec::new();
+            for tick in 0..1000 {
+                memory.move_ceiling(began_at + tick * interval, interval);
+                reads.retain(|(reset_at, _)| *reset_at > tick);
+                while !memory.is_exhausted() {
+                    memory.add_waiting_read();
+                    memory.remove_waiting_read();
+                    let mut held = HeldMemory::new(Arc::clone(&memory));
+                    held.set(read_bytes);
+                    reads.push((
+                        tick + ticks.start + random.draw() as u32 % ticks.len() as u32,
+                        held,
+                    ));
+                }
+                assert!(memory.used() < memory.budget() / 2 * 3, "{read_bytes} bytes, tick {tick}");
+            }
+        }
     }
 
     #[test]
