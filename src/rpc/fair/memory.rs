@@ -6,14 +6,14 @@
 //!
 //! A response can still exceed what its connection takes, for example by one long key. So large reads
 //! also pause at a *ceiling*. Nobody can tell which memory will be freed, and a fixed ceiling could
-//! stop them for ever. It therefore rises while they get no turn at all, and sinks again while freed
-//! memory lets them go on.
+//! stop them for ever. So once they have had no turn for longer than any client may stall, it moves
+//! just above what is still held. It follows that memory down again.
 //!
 //! The state of connections and streams, and that of watchers, are counted separately. They last as
 //! long as clients like, and would otherwise keep the member under pressure while nothing is in
 //! flight. The three [share](super::shares) their memory.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -26,8 +26,11 @@ use super::shares::Shares;
 /// small requests cost nothing.
 const CHANGE_BYTES_MIN: usize = 8 * 1024;
 
-/// The ceiling takes this many ticks to rise by the whole budget. Stalled clients get at most 10.
-const CEILING_STEPS: usize = 16;
+/// The ceiling rises after this many ticks without a turn. Stalled clients get at most 10.
+const PAUSE_TICKS_MAX: usize = 12;
+
+/// A raised ceiling leaves this fraction of the budget for large reads.
+const HEADROOM_DIVISOR: usize = 16;
 
 /// The memory budget for requests and responses. All shards share it.
 #[derive(Debug)]
@@ -39,8 +42,8 @@ pub struct MemoryBudget {
     /// The ceiling, if that is above the budget.
     ceiling_bytes: AtomicUsize,
     ceiling_moved_at: Mutex<Option<Instant>>,
-    /// Whether a large read has had a turn since then.
-    has_granted_turn: AtomicBool,
+    /// Ticks at the ceiling since a large read last had a turn.
+    paused_ticks: AtomicUsize,
     /// The state of connections and streams, which is not part of `used_bytes`.
     connection_bytes: AtomicUsize,
     connections: AtomicUsize,
@@ -84,7 +87,7 @@ impl MemoryBudget {
             decoded_bytes: Default::default(),
             ceiling_bytes: AtomicUsize::new(0),
             ceiling_moved_at: Mutex::default(),
-            has_granted_turn: AtomicBool::new(false),
+            paused_ticks: AtomicUsize::new(0),
             connection_bytes: AtomicUsize::new(0),
             connections: AtomicUsize::new(0),
             connections_when_full: AtomicUsize::new(usize::MAX),
@@ -156,14 +159,14 @@ impl MemoryBudget {
         let mut moved_at = self.ceiling_moved_at.lock().unwrap_or_else(PoisonError::into_inner);
         if moved_at.is_none_or(|at| now.saturating_duration_since(at) >= interval) {
             *moved_at = Some(now);
-            let step_bytes = self.budget() / CEILING_STEPS;
             let (used, ceiling) = (self.used(), self.ceiling());
-            let moved = match (used >= ceiling, self.has_granted_turn.swap(false, Relaxed)) {
-                (false, _) => ceiling.min(used + step_bytes),
-                (true, false) => ceiling + step_bytes,
-                (true, true) => ceiling.saturating_sub(step_bytes / 2),
-            };
-            self.ceiling_bytes.store(moved, Relaxed);
+            let above_used = used + self.budget() / HEADROOM_DIVISOR;
+            if used < ceiling {
+                self.paused_ticks.store(0, Relaxed);
+                self.ceiling_bytes.fetch_min(above_used, Relaxed);
+            } else if self.paused_ticks.fetch_add(1, Relaxed) >= PAUSE_TICKS_MAX {
+                self.ceiling_bytes.store(above_used, Relaxed);
+            }
         }
     }
 
@@ -237,7 +240,7 @@ impl MemoryBudget {
 
     pub(super) fn remove_waiting_read(&self) {
         self.waiting_reads.fetch_sub(1, Relaxed);
-        self.has_granted_turn.store(true, Relaxed);
+        self.paused_ticks.store(0, Relaxed);
     }
 
     /// Requests that were refused because of this budget.
@@ -407,7 +410,8 @@ mod tests {
             memory.is_exhausted()
         };
         held.set(19 * MIB);
-        assert_eq!([(); 6].map(|()| tick()), [true, true, true, false, false, false]);
+        assert!((0..PAUSE_TICKS_MAX).all(|_| tick()));
+        assert!((0..100).all(|_| !tick()));
         assert_eq!(memory.ceiling(), 20 * MIB);
         held.set(0);
         assert!(!tick() && memory.ceiling() == 16 * MIB);
@@ -435,7 +439,10 @@ mod tests {
                         held,
                     ));
                 }
-                assert!(memory.used() < memory.budget() / 2 * 3, "{read_bytes} bytes, tick {tick}");
+                assert!(
+                    memory.used() < memory.budget() + read_bytes,
+                    "{read_bytes} bytes, tick {tick}"
+                );
             }
         }
     }
