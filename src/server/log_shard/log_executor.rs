@@ -96,7 +96,7 @@ impl LogExecutor {
         let (transport, peer_accept_tasks) = self.connect_peers(peer_service, &frontend, &driver);
         runtime::spawn_local(Rc::clone(&roster).verify_address(Rc::downgrade(&transport))).detach();
         let comparer = self.comparer(&transport, hasher);
-        spawn::periodic_corruption_checks(&local_shard, &self.prepared, &comparer, &inbox);
+        spawn::periodic_corruption_checks(&local_shard, &self.prepared, &comparer, &inbox, &roster);
         // The initial corruption check is skipped at a first start, which has no data to compare.
         let needs_initial_check =
             self.prepared.config.initial_corrupt_check && !self.prepared.claim.is_first_start;

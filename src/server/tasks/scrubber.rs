@@ -23,6 +23,7 @@ use urd_member::repair::{DamagedMember, RepairCause};
 use urd_runtime::{self as runtime, Pool};
 use urd_shard::ServerShard;
 use urd_shard::mesh::inbox::Inbox;
+use urd_start::admission::roster::Roster;
 use urd_start::data_dir::StoredIdentity;
 use urd_start::repair::known_members::KnownMembers;
 use urd_start::repair::restart::Restarter;
@@ -51,6 +52,7 @@ pub struct Scrubber {
     pub inbox: Rc<Inbox>,
     pub config: Config,
     pub identity: StoredIdentity,
+    pub roster: Rc<Roster>,
     pub stop: Stop,
     pub pool: Pool,
 }
@@ -273,9 +275,12 @@ impl Scrubber {
         }
     }
 
-    /// After a scrub without damage, records its time, and rewrites the files `members` and
-    /// `identity.json` if they are wrong.
+    /// After a scrub without damage, records its time, and rewrites the files `disk`, `disk.copy`,
+    /// `members` and `identity.json` if they are wrong.
     async fn record_clean_scrub(&self) {
+        if let Err(error) = self.roster.restore_files().await {
+            tracing::warn!("{error}");
+        }
         let known = self.known_members();
         let state_dir = self.config.state_dir();
         let write = move || {

@@ -10,6 +10,7 @@ use urd_runtime as runtime;
 use urd_shard::mesh::inbox::Inbox;
 use urd_shard::{MemberShared, ServerShard};
 use urd_start::PreparedMember;
+use urd_start::admission::roster::Roster;
 
 use crate::tasks::hashes::comparer::Comparer;
 use crate::tasks::hashes::corruption;
@@ -28,6 +29,7 @@ pub fn periodic_corruption_checks(
     prepared: &PreparedMember,
     comparer: &Comparer,
     inbox: &Rc<Inbox>,
+    roster: &Rc<Roster>,
 ) {
     corruption::start(shard, comparer, &prepared.config);
     let scrubber = Scrubber {
@@ -36,6 +38,7 @@ pub fn periodic_corruption_checks(
         inbox: Rc::clone(inbox),
         config: prepared.config.clone(),
         identity: prepared.claim.identity.clone(),
+        roster: Rc::clone(roster),
         stop: prepared.stop.clone(),
         pool: runtime::Pool::in_background("urd-scrub", 1, shard.host().shared.shards.cpus.clone()),
     };

@@ -7,7 +7,7 @@ use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, MutexGuard};
 use urd_api::shard::Publication;
 use urd_base::history::{DirectoryId, LogId};
 use urd_base::ids::MemberId;
@@ -22,6 +22,7 @@ use urd_store::history::Recorded;
 use urd_store::members::Member;
 
 use super::disk_file;
+use crate::data_dir::DataDirError;
 use crate::member_list::{peer_address, peer_urls};
 
 const RETRY_PAUSE_MIN: Duration = Duration::from_secs(1);
@@ -135,6 +136,12 @@ impl Roster {
         }
     }
 
+    /// Rewrites each copy of the record that is missing or damaged, before the other one is lost.
+    pub async fn restore_files(&self) -> Result<(), DataDirError> {
+        let writing = self.write_lock.lock().await;
+        self.write_files(&writing).await
+    }
+
     /// Starts a task that writes the record until the files have its newest state, unless that task
     /// runs already.
     fn persist_in_background(self: Rc<Self>) {
@@ -157,16 +164,20 @@ impl Roster {
 
     /// Makes the record durable if it has changed.
     async fn persist_record(&self) -> Result<(), String> {
-        let _writing = self.write_lock.lock().await;
-        let record = self.directory_identity();
-        if record == *self.durable_record.borrow() {
+        let writing = self.write_lock.lock().await;
+        if *self.record.borrow() == *self.durable_record.borrow() {
             return Ok(());
         }
+        self.write_files(&writing).await.map_err(|error| error.to_string())
+    }
+
+    async fn write_files(&self, _writing: &MutexGuard<'_, ()>) -> Result<(), DataDirError> {
+        let record = self.directory_identity();
         let state_dir = self.state_dir.clone();
         let write = move || disk_file::write(&state_dir, &record).map(|()| record);
         // An executor has one thread for blocking work, so writes keep their order even if this
         // future is dropped.
-        let written = runtime::spawn_blocking(write).await.map_err(|error| error.to_string())?;
+        let written = runtime::spawn_blocking(write).await?;
         self.durable_record.replace(written);
         Ok(())
     }

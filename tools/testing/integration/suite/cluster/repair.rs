@@ -162,6 +162,29 @@ async fn a_running_member_repairs_what_a_scrub_or_a_read_finds() {
     assert_whole(&mut cluster).await;
 }
 
+/// Otherwise a copy would stay damaged until the next start, by when its twin may be lost, too.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_scrub_rewrites_the_copies_of_the_disk_id() {
+    if only_urd(REASON) {
+        return;
+    }
+    let cluster = Cluster::start(Program::Subject, 1, &[]);
+    let name = cluster.wait_for_leader().await;
+    let state = cluster.data(&name).join("member/snap/urd");
+    let [disk, copy] = ["disk", "disk.copy"].map(|file| state.join(file));
+    let scrub_and_compare = || {
+        let (is_sound, output) = urdctl(&cluster, &name, &["scrub"]);
+        assert!(is_sound, "{output}");
+        let [disk, copy] = [&disk, &copy].map(|it| std::fs::read_to_string(it).expect("read"));
+        assert!(disk.starts_with('{') && disk == copy, "{disk} {copy}");
+    };
+    scrub_and_compare();
+    std::fs::write(&disk, "torn").expect("write");
+    scrub_and_compare();
+    std::fs::remove_file(&copy).expect("remove");
+    scrub_and_compare();
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_start_repairs_damaged_and_missing_files_under_load() {
     if only_urd(REASON) {
