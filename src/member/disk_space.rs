@@ -19,6 +19,7 @@ use std::time::{Duration, Instant};
 use urd_wal::disk::Disk;
 use urd_wal::{Log, PreparedSegment};
 
+use crate::waiters::MemberDriver;
 use crate::world::{MemberEvent, World};
 
 /// Pause before a write that has found the disk full is repeated, or a log segment is prepared
@@ -101,13 +102,20 @@ impl DiskSpace {
         }
     }
 
-    /// Starts to prepare the next segment of the log, if it needs one.
-    pub(super) fn prepare_segment<W: World>(&mut self, world: &W, log: &mut Log<W::Disk>) {
+    /// Starts to prepare the next segment of the log, if it needs one. It leaves space for the
+    /// next checkpoint, without which no file could be deleted.
+    pub(super) fn prepare_segment<W: World>(
+        &mut self,
+        world: &W,
+        driver: &mut MemberDriver<W::Disk>,
+    ) {
         if self.is_preparing_segment || self.retry_segment_at.is_some_and(|at| world.now() < at) {
             return;
         }
         self.retry_segment_at = None;
-        let Some(preparation) = log.prepare() else { return };
+        let Some(preparation) = driver.log().prepare() else { return };
+        let sizes = driver.statistics();
+        let preparation = preparation.leaving_free(sizes.unwritten_bytes + sizes.flushing_bytes);
         self.is_preparing_segment = true;
         world.spawn(async move { MemberEvent::SegmentPrepared(preparation.run().await) });
     }

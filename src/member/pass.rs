@@ -205,7 +205,7 @@ impl<W: World> Member<W> {
     /// partly applied, installs a snapshot or starts the engine's jobs.
     fn start_background_work(&mut self, next_pass: &mut NextPass) -> Result<(), MemberFailure> {
         let Self { world, driver, upkeep, .. } = self;
-        upkeep.space.prepare_segment(world, driver.log());
+        upkeep.space.prepare_segment(world, driver);
         while let Some(read) = driver.next_log_read() {
             world.spawn(async move { MemberEvent::LogRead(read.await) });
         }

@@ -53,6 +53,8 @@ const OVERHEAD_BYTES_MAX: usize =
 /// The next segment gets its zeros while `1 / FILL_PACE` of the current one is used. Zeros at the
 /// disk's full speed would delay the appends, on all members at once.
 const FILL_PACE: u64 = 2;
+/// A disk with free space for fewer full segments than this gets no segments of medium size.
+const GROWTH_FREE_SEGMENTS_MIN: u64 = 4;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Recovered {
@@ -204,6 +206,7 @@ impl<D: Disk> Log<D> {
         // Begin a new segment, since a killed process's writes may still reach the old ones. Its
         // first write records their end.
         log.write_opening().await?;
+        log.retained.free_bytes = log.disk.free_bytes().await;
         let recovered = Recovered {
             first: log.first_index(),
             last: log.last_index(),
@@ -522,16 +525,20 @@ impl<D: Disk> Log<D> {
             fill_target: self.fill_target(next_bytes),
             measures_space: std::mem::take(&mut self.retained.needs_free_bytes),
             segment_bytes: self.options.segment_bytes,
+            left_free_bytes: 0,
         })
     }
 
     /// The size for a new segment. It is the full size, and so that of the spares, once an earlier
-    /// segment has had it.
+    /// segment has had it. On a nearly full disk the log takes its space at once, since growing
+    /// later would take the space that the owner has counted on for its other files.
     fn next_bytes(&self) -> u32 {
         let SegmentHeader { bytes, block_bytes, .. } = self.tail().header;
         let grown = self.options.bytes_after(bytes, block_bytes);
         let fits = self.files.awaited_bytes.get() <= options::write_bytes_max(grown, block_bytes);
-        if fits { grown } else { self.options.segment_bytes }
+        let full_bytes = self.options.segment_bytes;
+        let has_room = self.retained.free_bytes >= GROWTH_FREE_SEGMENTS_MIN * u64::from(full_bytes);
+        if fits && has_room { grown } else { full_bytes }
     }
 
     /// Whether the next segment is ready, and takes a write of `bytes`.

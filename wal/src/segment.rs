@@ -329,6 +329,8 @@ pub struct PrepareSegment<D: Disk> {
     pub(crate) fill_target: u32,
     pub(crate) measures_space: bool,
     pub(crate) segment_bytes: u32,
+    /// See [`PrepareSegment::leaving_free`].
+    pub(crate) left_free_bytes: u64,
 }
 
 /// The result of a [`PrepareSegment`], for
@@ -345,6 +347,11 @@ pub struct PreparedSegment<D: Disk> {
 }
 
 impl<D: Disk> PrepareSegment<D> {
+    /// Makes the job fail as on a full disk, if a new file would leave less than `bytes` free.
+    pub fn leaving_free(self, bytes: u64) -> Self {
+        Self { left_free_bytes: bytes, ..self }
+    }
+
     /// Run this on a background task queue.
     pub async fn run(mut self) -> PreparedSegment<D> {
         let measures_space =
@@ -394,8 +401,16 @@ impl<D: Disk> PrepareSegment<D> {
                         .await
                         .map(NextSegment::Ready);
                 }
+                let name = &filling_name(header.id);
+                // If the file does not seem to fit, the file system decides: it may have space that
+                // it does not report, such as root's.
+                let left_bytes = disk.free_bytes().await.checked_sub(header.bytes.into());
+                if left_bytes.is_some_and(|left| left < self.left_free_bytes) {
+                    let full = io::ErrorKind::StorageFull.into();
+                    return Err(file_error(disk, "reserve space for", name)(full));
+                }
                 let create = FillingFile::create(disk, header);
-                remove_files_on_error(disk, header.id, &filling_name(header.id), create).await?
+                remove_files_on_error(disk, header.id, name, create).await?
             }
             NextSegment::Filling(filling) => filling,
             NextSegment::Ready(_) => return Ok(next),

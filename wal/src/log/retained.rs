@@ -33,7 +33,7 @@ pub(super) struct Retained {
     locations: EntryLocations,
     payload_bytes: u64,
     segments: VecDeque<Trimmed>,
-    /// Measured for each new segment, and after each [`Log::retain`] that leaves files.
+    /// Measured at the opening, for each new segment, and after each [`Log::retain`] that leaves files.
     pub(super) free_bytes: u64,
     pub(super) needs_free_bytes: bool,
     pub(super) released: Vec<Trimmed>,

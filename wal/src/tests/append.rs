@@ -413,3 +413,31 @@ fn a_start_writes_few_zeros_and_a_large_append_still_gets_a_segment() {
     assert_eq!(segments(), 2);
     check(&log);
 }
+
+#[test]
+fn the_log_takes_its_space_at_once_on_a_nearly_full_disk() {
+    for (capacity, next_bytes) in [(64 << 20, 2 << 20), (24 << 20, 8 << 20)] {
+        let disk = MemoryDisk::new(BLOCK);
+        disk.set_capacity(capacity);
+        let options = LogOptions { segment_bytes: 8 << 20, ..options() };
+        let (mut log, _) = block_on(Log::open(disk.clone(), options)).expect("opens");
+        let free_bytes = || block_on(crate::disk::Disk::free_bytes(&disk));
+        let before = free_bytes();
+        prepare(&mut log);
+        assert_eq!(before - free_bytes(), next_bytes);
+    }
+}
+
+#[test]
+fn a_new_segment_leaves_the_space_that_the_owner_needs() {
+    let disk = MemoryDisk::new(BLOCK);
+    disk.set_capacity(10 << 20);
+    let options = LogOptions { segment_bytes: 8 << 20, ..options() };
+    let (mut log, _) = block_on(Log::open(disk.clone(), options)).expect("opens");
+    let mut prepare_leaving = |bytes| {
+        let job = log.prepare().expect("there is no next segment").leaving_free(bytes);
+        log.finish_preparation(block_on(job.run()))
+    };
+    assert!(prepare_leaving(2 << 20).expect_err("1.5 MiB would be left").is_full());
+    prepare_leaving(1 << 20).expect("prepares");
+}

@@ -124,15 +124,15 @@ fn a_flush_covers_what_was_written_before_it_began() {
 #[test]
 fn a_member_starts_on_a_full_disk() {
     let disk = MemoryDisk::new(BLOCK);
-    // The first two segments have 64 and 256 KiB.
+    // The first segment has 64 KiB, and the next one finds no space.
     let larger = LogOptions { segment_bytes: 1 << 20, ..options() };
-    disk.set_capacity(320 << 10);
+    disk.set_capacity(64 << 10);
     let (mut log, _) = block_on(Log::open(disk.clone(), larger)).expect("opens");
     assert_eq!(append_until_refused(&mut log), AppendError::Full);
     let last = log.last_index();
     drop(log);
     // There is no space for a segment of the usual size, but for a small one.
-    disk.set_capacity((320 << 10) + (16 << 10));
+    disk.set_capacity((64 << 10) + (16 << 10));
     let (mut log, recovered) = block_on(Log::open(disk.clone(), larger)).expect("opens");
     assert_eq!(recovered.last, last);
     let write = log.append(Some(b"a vote"), &[]).expect("space for a hard state");
