@@ -55,11 +55,29 @@ pub fn write(state_dir: &Path, record: &DirectoryIdentity) -> Result<(), DataDir
     for name in FILE_NAMES {
         if !fs::read(state_dir.join(name)).is_ok_and(|found| found == bytes) {
             files::create_private_dir(state_dir)?;
-            files::replace(state_dir, name, &bytes)
-                .or_else(|error| overwrite(state_dir, name, &bytes).map_err(|_| error))?;
+            write_copy(state_dir, name, &bytes)?;
         }
     }
     Ok(())
+}
+
+/// Rewrites each copy that is missing or damaged. It fails if `state_dir` was removed, which must
+/// not get its identity back without its data.
+pub(super) fn restore(state_dir: &Path, record: &DirectoryIdentity) -> Result<(), DataDirError> {
+    for name in FILE_NAMES {
+        let path = state_dir.join(name);
+        let found = files::read_if_exists(&path)?;
+        if found.and_then(|bytes| decode::<serde::de::IgnoredAny>(&bytes)).is_none() {
+            tracing::warn!("{} is missing or damaged: restoring it", path.display());
+            write_copy(state_dir, name, &encode(record))?;
+        }
+    }
+    Ok(())
+}
+
+fn write_copy(state_dir: &Path, name: &str, bytes: &[u8]) -> Result<(), DataDirError> {
+    files::replace(state_dir, name, bytes)
+        .or_else(|error| overwrite(state_dir, name, bytes).map_err(|_| error))
 }
 
 /// Overwrites the file `name` within its blocks, which usually works on a full disk. A crash may
@@ -147,6 +165,17 @@ mod tests {
         }
         fs::write(state.join(FILE_NAMES[1]), "torn").unwrap();
         assert!(write(state, &record()).is_err(), "the only intact file is not put at risk");
+    }
+
+    #[test]
+    fn restoring_leaves_intact_files_and_removed_directories_alone() {
+        let directory = tempfile::tempdir().unwrap();
+        let state = directory.path().join("state");
+        assert!(restore(&state, &record()).is_err() && !state.exists());
+        let other = DirectoryIdentity::new(DirectoryId(1));
+        write(&state, &other).unwrap();
+        restore(&state, &record()).unwrap();
+        assert_eq!(read(&state).unwrap(), Some(other));
     }
 
     #[test]

@@ -7,7 +7,7 @@ use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::{Mutex, MutexGuard};
+use tokio::sync::Mutex;
 use urd_api::shard::Publication;
 use urd_base::history::{DirectoryId, LogId};
 use urd_base::ids::MemberId;
@@ -138,8 +138,9 @@ impl Roster {
 
     /// Rewrites each copy of the record that is missing or damaged, before the other one is lost.
     pub async fn restore_files(&self) -> Result<(), DataDirError> {
-        let writing = self.write_lock.lock().await;
-        self.write_files(&writing).await
+        let _writing = self.write_lock.lock().await;
+        let (state_dir, record) = (self.state_dir.clone(), self.durable_record.borrow().clone());
+        runtime::spawn_blocking(move || disk_file::restore(&state_dir, &record)).await
     }
 
     /// Starts a task that writes the record until the files have its newest state, unless that task
@@ -164,20 +165,16 @@ impl Roster {
 
     /// Makes the record durable if it has changed.
     async fn persist_record(&self) -> Result<(), String> {
-        let writing = self.write_lock.lock().await;
-        if *self.record.borrow() == *self.durable_record.borrow() {
+        let _writing = self.write_lock.lock().await;
+        let record = self.directory_identity();
+        if record == *self.durable_record.borrow() {
             return Ok(());
         }
-        self.write_files(&writing).await.map_err(|error| error.to_string())
-    }
-
-    async fn write_files(&self, _writing: &MutexGuard<'_, ()>) -> Result<(), DataDirError> {
-        let record = self.directory_identity();
         let state_dir = self.state_dir.clone();
         let write = move || disk_file::write(&state_dir, &record).map(|()| record);
         // An executor has one thread for blocking work, so writes keep their order even if this
         // future is dropped.
-        let written = runtime::spawn_blocking(write).await?;
+        let written = runtime::spawn_blocking(write).await.map_err(|error| error.to_string())?;
         self.durable_record.replace(written);
         Ok(())
     }
