@@ -59,8 +59,9 @@ impl Workspace {
         let _place = memory.workspace_queue.enter(&share.into()).await;
         while !self.may_grow(node) {
             self.overdraft = Arc::clone(&memory.shared.overdraft).try_acquire_owned().ok();
-            if self.overdraft.is_none() {
-                node.sleep(MEMORY_POLL_INTERVAL).await;
+            match self.overdraft {
+                Some(_) => self.held.make_overdraft(),
+                None => node.sleep(MEMORY_POLL_INTERVAL).await,
             }
         }
     }

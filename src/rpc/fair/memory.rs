@@ -7,7 +7,8 @@
 //! A response can still exceed what its connection takes, for example by one long key. So large reads
 //! also pause at a *ceiling*. Nobody can tell which memory will be freed, and a fixed ceiling could
 //! stop them for ever. So once they have had no turn for longer than any client may stall, it moves
-//! just above what is still held. It follows that memory down again.
+//! just above what is still held. It follows that memory down again. The *overdraft* does not count
+//! toward the ceiling, because its call frees it only by getting more turns.
 //!
 //! The state of connections and streams, and that of watchers, are counted separately. They last as
 //! long as clients like, and would otherwise keep the member under pressure while nothing is in
@@ -37,6 +38,8 @@ const HEADROOM_DIVISOR: usize = 16;
 pub struct MemoryBudget {
     process_limit_bytes: AtomicU64,
     used_bytes: AtomicUsize,
+    /// The part of `used_bytes` that does not count toward the ceiling.
+    overdraft_bytes: AtomicUsize,
     /// Bytes reserved for the decoded form of requests: the sum for each [`DecodedPool`].
     decoded_bytes: [AtomicUsize; 3],
     /// The ceiling, if that is above the budget.
@@ -84,6 +87,7 @@ impl MemoryBudget {
         Self {
             process_limit_bytes: AtomicU64::new(limit),
             used_bytes: AtomicUsize::new(0),
+            overdraft_bytes: AtomicUsize::new(0),
             decoded_bytes: Default::default(),
             ceiling_bytes: AtomicUsize::new(0),
             ceiling_moved_at: Mutex::default(),
@@ -147,7 +151,11 @@ impl MemoryBudget {
 
     /// Whether the ceiling is reached, at which large reads pause.
     pub fn is_exhausted(&self) -> bool {
-        self.used() >= self.ceiling()
+        self.used_without_overdraft() >= self.ceiling()
+    }
+
+    fn used_without_overdraft(&self) -> usize {
+        self.used().saturating_sub(self.overdraft_bytes.load(Relaxed))
     }
 
     fn ceiling(&self) -> usize {
@@ -159,7 +167,7 @@ impl MemoryBudget {
         let mut moved_at = self.ceiling_moved_at.lock().unwrap_or_else(PoisonError::into_inner);
         if moved_at.is_none_or(|at| now.saturating_duration_since(at) >= interval) {
             *moved_at = Some(now);
-            let (used, ceiling) = (self.used(), self.ceiling());
+            let (used, ceiling) = (self.used_without_overdraft(), self.ceiling());
             let above_used = used + self.budget() / HEADROOM_DIVISOR;
             if used < ceiling {
                 self.paused_ticks.store(0, Relaxed);
@@ -276,6 +284,7 @@ pub struct HeldMemory {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Holder {
     Requests,
+    Overdraft,
     Connection,
     Streams,
 }
@@ -299,6 +308,13 @@ impl HeldMemory {
         Self { memory, charged_bytes: 0, holder: Holder::Streams }
     }
 
+    /// Exempts this memory of a request from the ceiling. The caller limits how much is exempt.
+    pub fn make_overdraft(&mut self) {
+        assert_eq!(self.holder, Holder::Requests, "invariant: a request gets the overdraft once");
+        self.holder = Holder::Overdraft;
+        self.memory.overdraft_bytes.fetch_add(self.charged_bytes, Relaxed);
+    }
+
     /// Sets the total that this holder charges. Differences below `CHANGE_BYTES_MIN` are ignored.
     /// A total below it counts as zero, so that an idle connection keeps no remainder.
     #[inline]
@@ -315,8 +331,11 @@ impl HeldMemory {
         if change == 0 {
             return;
         }
+        if self.holder == Holder::Overdraft {
+            self.memory.overdraft_bytes.fetch_add(change, Relaxed);
+        }
         match self.holder {
-            Holder::Requests => &self.memory.used_bytes,
+            Holder::Requests | Holder::Overdraft => &self.memory.used_bytes,
             Holder::Connection | Holder::Streams => &self.memory.connection_bytes,
         }
         .fetch_add(change, Relaxed);
@@ -415,6 +434,20 @@ mod tests {
         assert_eq!(memory.ceiling(), 20 * MIB);
         held.set(0);
         assert!(!tick() && memory.ceiling() == 16 * MIB);
+    }
+
+    #[test]
+    fn the_overdraft_pauses_no_read() {
+        let memory = Arc::new(MemoryBudget::new(64 * MIB as u64));
+        let [mut waiting, mut growing] = [(); 2].map(|()| HeldMemory::new(Arc::clone(&memory)));
+        waiting.set(10 * MIB);
+        growing.set(2 * MIB);
+        growing.make_overdraft();
+        growing.set(12 * MIB);
+        assert_eq!((memory.used(), memory.is_exhausted()), (22 * MIB, false));
+        drop(growing);
+        waiting.set(16 * MIB);
+        assert!(memory.is_exhausted());
     }
 
     /// Each read takes memory until its stalled client is reset, and there is always another one.
