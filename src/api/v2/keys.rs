@@ -23,6 +23,7 @@ use super::json;
 use super::parameters::{KeyParameters, error_of};
 use super::refusal::{INSUFFICIENT, internal_error, v2_fail_if_damaged};
 use super::watch::V2WatchBody;
+use crate::memory::Charge;
 use crate::node::{LogAccess, Tasks, WatchAccess, linearizable, with_owned_state};
 use crate::quota;
 use crate::workspace::Workspace;
@@ -76,7 +77,7 @@ async fn respond<N: LogAccess + WatchAccess>(
     match WriteAction::of_method(method.as_str(), parameters.prev_exist, parameters.compares()) {
         Some(action) => write(node, action, &path, &parameters, &share, &admission).await,
         None if parameters.wait && !parameters.quorum => {
-            start_watch(node, path, &parameters, admission)
+            start_watch(node, path, &parameters, share, admission)
         }
         None => {
             if parameters.quorum && method == Method::GET {
@@ -111,6 +112,7 @@ async fn read<N: LogAccess>(
         // A long listing starts again once there is memory, and holds none meanwhile.
         drop(published);
         workspace.wait_to_grow(&**node, share).await;
+        node.state().turns.wait_for_turn(share).await;
         has_waited = true;
     };
     let tally = &node.state().v2_tally;
@@ -150,11 +152,15 @@ async fn list<N: Tasks>(
             return Err(too_large_error());
         }
         let event = v2_fail_if_damaged(&**node, step_result)?;
-        let is_long = event.is_none() || listing.bytes() > JSON_ON_SHARD_BYTES_MAX;
+        let is_long = event.is_none() || listing.bytes() > limits::RANGE_AT_ONCE_BYTES;
         if is_long && !may_be_long {
             return Ok(None);
         }
-        workspace.set(listing.held_bytes()).map_err(|_| no_memory_error())?;
+        // One key is served even if it exceeds the limit of a workspace.
+        let is_one_key = event.as_ref().is_some_and(|event| !event.node.dir);
+        if workspace.set(listing.held_bytes()).is_err() && !is_one_key {
+            return Err(no_memory_error());
+        }
         // The parameter `sorted` needs no work: a listing's nodes are always sorted.
         if let Some(event) = event {
             return Ok(Some((event, listing.bytes())));
@@ -169,10 +175,11 @@ fn start_watch<N: Tasks + WatchAccess>(
     node: &Rc<N>,
     path: V2Path,
     parameters: &KeyParameters,
+    share: Share,
     admission: Admission,
 ) -> Result<Response<Body>, V2Error> {
     let published = node.published();
-    let watch = V2WatchBody::new(node, path, parameters, admission)?;
+    let watch = V2WatchBody::new(node, path, parameters, share, admission)?;
     Ok(with_indexes(Body::Pieces(Box::new(watch)), &published, published.view.v2_index()))
 }
 
@@ -188,6 +195,7 @@ async fn write<N: LogAccess>(
     share: &Share,
     admission: &Admission,
 ) -> Result<Response<Body>, V2Error> {
+    let _response_charge = charge_previous_value(node, path, share).await;
     let now = node.unix_nanoseconds();
     let change = V2Request {
         action: action.into(),
@@ -225,6 +233,27 @@ async fn write<N: LogAccess>(
         json::event(&applied_event)
     };
     Ok(event_response(&node.published(), &applied_event, body))
+}
+
+/// The response to a write has the key's previous value, however short the request is. If that value
+/// is long, this waits for memory as a large read does, and charges it.
+async fn charge_previous_value<N: Tasks>(
+    node: &Rc<N>,
+    path: &V2Path,
+    share: &Share,
+) -> Option<Charge> {
+    let (view, path) = (node.published().view.clone(), path.clone());
+    let find = move || V2Listing::new(view, &path, /* recursive */ false, /* now */ 0);
+    // The write itself reports any error.
+    let value_bytes = node.run_store_read(find).await.ok()?.ok()?.bytes();
+    if value_bytes <= limits::RANGE_AT_ONCE_BYTES {
+        return None;
+    }
+    let turns = &node.state().turns;
+    if turns.memory().is_exhausted() {
+        turns.wait_for_turn(share).await;
+    }
+    Some(node.state().memory.charge(VALUE_COPIES * value_bytes))
 }
 
 /// The expiry time `ttl` seconds after `now`, in nanoseconds of Unix time. `None` on overflow: the

@@ -7,12 +7,15 @@
 //!
 //! A watch ends without an event when its [`Admission`] no longer holds.
 
+use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
+use urd_base::limits;
 use urd_rpc::body::BodyPieces;
+use urd_rpc::fair::{Share, charge_until_dropped};
 use urd_store::v2::{EventSearch, Interest, V2Error, V2Path};
 
 use super::guard::Admission;
@@ -22,6 +25,7 @@ use super::parameters::KeyParameters;
 use super::refusal::v2_fail_if_damaged;
 use crate::memory::Charge;
 use crate::node::{StateAccess, Tasks, WatchAccess, fail_if_damaged};
+use crate::v3::watch::poll_done;
 
 /// Most events of the v2 history that a watch searches before it yields to other tasks.
 const EVENTS_PER_SLICE: usize = 1024;
@@ -49,6 +53,9 @@ pub(super) struct V2WatchBody<N: Tasks + WatchAccess> {
     /// The watch's id in the shard's `V2WatchHub`, while it is registered there for new events.
     hub_id: Option<usize>,
     has_ended: bool,
+    share: Share,
+    /// Set while the next event is long, and waits for memory.
+    pending_turn: Option<Pin<Box<dyn Future<Output = ()>>>>,
     admission: Admission,
     _charge: Charge,
 }
@@ -60,6 +67,7 @@ impl<N: Tasks + WatchAccess> V2WatchBody<N> {
         node: &Rc<N>,
         path: V2Path,
         parameters: &KeyParameters,
+        share: Share,
         admission: Admission,
     ) -> Result<Self, V2Error> {
         let store_index = node.published().view.v2_index();
@@ -76,6 +84,8 @@ impl<N: Tasks + WatchAccess> V2WatchBody<N> {
             },
             hub_id: None,
             has_ended: false,
+            share,
+            pending_turn: None,
             admission,
         };
         if watch.next_index > store_index {
@@ -137,12 +147,24 @@ impl<N: Tasks + WatchAccess> V2WatchBody<N> {
                 }
                 self.unregister();
             }
+            if !poll_done(&mut self.pending_turn, context) {
+                return Poll::Pending;
+            }
+            let memory = self.node.state().turns.memory();
             let published = self.node.published();
             let search =
                 published.view.v2_event_since(&self.interest, self.next_index, EVENTS_PER_SLICE);
             match v2_fail_if_damaged(&*self.node, search)?? {
+                EventSearch::Found(event)
+                    if event.bytes() > limits::RANGE_AT_ONCE_BYTES && memory.is_exhausted() =>
+                {
+                    let (node, share) = (Rc::clone(&self.node), self.share.clone());
+                    let turn = async move { node.state().turns.wait_for_turn(&share).await };
+                    self.pending_turn = Some(Box::pin(turn));
+                }
                 EventSearch::Found(event) => {
-                    return Poll::Ready(Ok((event.index, json::event(&event).into())));
+                    let json = charge_until_dropped(memory, json::event(&event).into());
+                    return Poll::Ready(Ok((event.index, json)));
                 }
                 EventSearch::NotYet => self.register(published.view.v2_index()),
                 EventSearch::More(next_index) => {

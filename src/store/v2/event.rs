@@ -79,6 +79,12 @@ pub struct V2Event {
 }
 
 impl V2Event {
+    /// Size of the node's key and value, and of the previous ones.
+    pub fn bytes(&self) -> usize {
+        let bytes = |node: &EventNode| node.key.len() + node.value.as_ref().map_or(0, Bytes::len);
+        bytes(&self.node) + self.prev_node.as_ref().map_or(0, bytes)
+    }
+
     /// Whether the node is new: HTTP status 201.
     pub fn is_created(&self) -> bool {
         match self.action {

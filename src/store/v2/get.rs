@@ -85,6 +85,7 @@ impl V2Listing {
         // The contents of a directory follow it as one range of table keys. A file has none, so its
         // range is empty.
         let next_key = if record.dir { keys::contents_prefix(&key) } else { end_key.clone() };
+        let read_bytes = record.value.len();
         let open_nodes = vec![(key, record.to_node(path.as_str(), now))];
         Ok(Ok(Self {
             view,
@@ -93,7 +94,7 @@ impl V2Listing {
             next_key,
             end_key,
             open_nodes,
-            read_bytes: 0,
+            read_bytes,
             read_nodes: 0,
         }))
     }

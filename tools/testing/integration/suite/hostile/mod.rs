@@ -10,12 +10,14 @@
 //! | [`framing`] | sends no HTTP/2, or breaks its framing |
 //! | [`floods`] | sends too many resets, pings, settings, empty frames or headers |
 //! | [`calls`] | makes invalid gRPC calls, or requests that must be refused |
+//! | [`long_values`] | asks for long values from many connections, under a small memory limit |
 //! | [`many_connections`] | opens thousands of connections, or does not read |
 //! | [`mix`] | is many stalled and greedy clients at once, under a small memory limit |
 
 pub(crate) mod calls;
 mod floods;
 mod framing;
+mod long_values;
 mod many_connections;
 mod mix;
 pub(crate) mod wire;

@@ -1,0 +1,89 @@
+//! Many clients ask for long values at a member with a memory limit of 128 MiB.
+
+use std::io::Write;
+use std::net::TcpStream;
+
+use tokio::task::JoinSet;
+use urd_proto::etcdserverpb as pb;
+use urd_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
+
+use super::ANSWER_MAX;
+use crate::harness::grpc::{prefix_request, put_request};
+use crate::harness::http::{RawRequest, exchange, metric};
+use crate::harness::{
+    Client, Launch, Program, Server, incompressible, only_urd, process, wait_until,
+};
+
+const LIMIT: u64 = 128 << 20;
+const REASON: &str = "etcd has no memory limit";
+
+fn start() -> Server {
+    Launch::new(Program::Subject)
+        .argument(format!("--memory-limit={LIMIT}"))
+        .argument("--shards=2")
+        .argument("--enable-v2=true")
+        .start()
+}
+
+#[test]
+fn unread_v2_values_wait_for_memory() {
+    if only_urd(REASON) {
+        return;
+    }
+    // Each of these bytes takes six in JSON, so the socket cannot take a whole response.
+    let body = format!("value={}", "\u{1}".repeat(1_000_000));
+    for target in [
+        "GET /v2/keys/long",
+        "GET /v2/keys/long?wait=true&waitIndex=1",
+        "PUT /v2/keys/long?refresh=true&ttl=600&prevExist=true",
+    ] {
+        let server = start();
+        let endpoint = server.endpoint();
+        let headers = &[("Content-Type", "application/x-www-form-urlencoded")];
+        let put =
+            RawRequest { method: "PUT", path: "/v2/keys/long", headers, body: body.as_bytes() };
+        assert_eq!(exchange(&endpoint, ANSWER_MAX, &put).expect("a put").status, 201);
+
+        let waiting = || metric(&endpoint, "urd_memory_reads_waiting") as usize;
+        let mut unread = Vec::new();
+        while waiting() == 0 {
+            let mut socket = TcpStream::connect(&endpoint).expect("connect");
+            write!(socket, "{target} HTTP/1.1\r\nHost: urd\r\nContent-Length: 0\r\n\r\n")
+                .expect("send");
+            socket.set_nonblocking(true).expect("a socket");
+            wait_until("the value, or a waiting call", ANSWER_MAX, || {
+                socket.peek(&mut [0; 4096]).is_ok_and(|bytes| bytes == 4096) || waiting() > 0
+            });
+            unread.push(socket);
+            let used = process::anonymous_bytes(server.pid());
+            assert!(used < LIMIT, "{target}: {:.0} MiB", process::mib(used));
+        }
+    }
+}
+
+/// Those that wait hold three quarters of the budget, and the one that goes on needs more than the rest.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn sorts_that_exceed_the_budget_together_all_finish() {
+    if only_urd(REASON) {
+        return;
+    }
+    let server = start();
+    let mut client = Client::connect(&server.endpoint()).await;
+    let value = incompressible(100_000);
+    for nth in 0..200 {
+        client.put(put_request(&format!("key/{nth:03}"), &value)).await.expect("a put");
+    }
+    let mut sorts = JoinSet::new();
+    for _ in 0..12 {
+        let mut client = Client::connect(&server.endpoint()).await;
+        let request = pb::RangeRequest {
+            sort_target: SortTarget::Value.into(),
+            sort_order: SortOrder::Ascend.into(),
+            keys_only: true,
+            ..prefix_request("key/")
+        };
+        sorts.spawn(async move { client.range(request).await.expect("a sort").kvs.len() });
+    }
+    let counts = tokio::time::timeout(ANSWER_MAX, sorts.join_all()).await;
+    assert_eq!(counts.expect("no sort is paused"), [200; 12]);
+}
