@@ -199,21 +199,23 @@ impl Blob {
             // Reading one byte verifies its whole page.
             self.read_reverified(offset..offset + 1).err()
         });
-        damaged.chain(self.verify_padding().err())
+        damaged.chain(self.verify_end().err())
     }
 
     pub(crate) fn verify(&self) -> Checked<()> {
         self.damaged_pages().next().map_or(Ok(()), Err)
     }
 
-    /// Verifies that the bytes between the checksums and the trailer are zeros.
-    pub(crate) fn verify_padding(&self) -> Checked<()> {
-        if self.file.is_none() {
-            return Ok(());
-        }
+    /// Verifies that the checksums match the trailer, and that the bytes between them are zeros. A
+    /// repair must find all that a scrub finds, or the member would restart for it again and again.
+    fn verify_end(&self) -> Checked<()> {
+        let Some(file) = &self.file else { return Ok(()) };
         let whole_file = self.raw_bytes();
         let padding_start =
             self.body_bytes + PAGE_CHECKSUM_BYTES * self.body_bytes.div_ceil(PAGE_BYTES);
+        if crc32fast::hash(&whole_file[self.body_bytes..padding_start]) != file.id.fingerprint {
+            return Err(self.damage(self.body_bytes, "the page checksums do not match the trailer"));
+        }
         let padding = &whole_file[padding_start..whole_file.len() - TRAILER_BYTES];
         match padding.iter().position(|byte| *byte != 0) {
             Some(at) => Err(self.damage(padding_start + at, "a byte that should be zero is not")),
@@ -355,6 +357,18 @@ impl FileChecksummer {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// The checkpoint lists what the trailer had when the file was first opened, damaged or not.
+    #[test]
+    fn every_flipped_byte_is_found_without_the_checkpoint() {
+        let file = FileChecksummer::default().finish(vec![7; 100]);
+        for offset in 0..file.len() {
+            let mut flipped = file.clone();
+            flipped[offset] ^= 1;
+            let blob = Blob::of_file("file".to_owned(), 1, BlobStorage::Heap(flipped));
+            assert!(blob.and_then(|blob| blob.verify()).is_err(), "{offset}");
+        }
+    }
 
     #[test]
     fn a_page_that_fails_a_repeated_check_fails_all_later_reads() {

@@ -160,7 +160,8 @@ impl SimulatedCluster {
         for (id, member) in &self.members {
             let text = match (&member.process, &member.unrecoverable) {
                 (Some(process), _) => format!(
-                    "{id} {} in term {}, applied {}, committed {}, last {}, {} jobs, members {:?}",
+                    "{id} {} in term {}, applied {}, committed {}, last {}, {} jobs, members {:?}, \
+                     {} alarms, {}",
                     match process.driver().node().leader() {
                         Some(leader) if leader.0 == *id => "leads".to_owned(),
                         Some(leader) => format!("follows {leader}"),
@@ -171,7 +172,9 @@ impl SimulatedCluster {
                     process.driver().node().committed(),
                     process.driver().node().last_index(),
                     member.jobs.len(),
-                    process.view.members().iter().map(|it| it.id).collect::<Vec<_>>()
+                    process.view.members().iter().map(|it| it.id).collect::<Vec<_>>(),
+                    process.view.alarms(AlarmType::None).len(),
+                    if member.is_checked() { "sound" } else { "not scrubbed" }
                 ),
                 (None, Some(reason)) => format!("{id} is hurt: {reason}"),
                 (None, None) if member.damage.needs_repair => {
