@@ -9,13 +9,14 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
+use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use slab::Slab;
 use urd_base::waker::WakerSlot;
-use urd_rpc::fair::{MemoryBudget, MemoryPressure};
+use urd_rpc::fair::{CHARGED_BYTES_MIN, MemoryBudget, MemoryPressure, charge_until_dropped};
 use urd_store::v2::{FoundEvent, Interest};
 use urd_store::{Checked, View};
 
@@ -168,7 +169,7 @@ impl V2WatchHub {
     pub(super) fn deliver(
         &mut self,
         view: &View,
-        budget: &MemoryBudget,
+        budget: &Arc<MemoryBudget>,
         memory: &ServiceMemory,
     ) -> Checked<bool> {
         self.wake_if_auth_changed(view);
@@ -213,7 +214,7 @@ impl V2WatchHub {
     fn queue_event(
         &mut self,
         event: &FoundEvent<'_>,
-        budget: &MemoryBudget,
+        budget: &Arc<MemoryBudget>,
         memory: &ServiceMemory,
     ) {
         if event.is_refresh() {
@@ -224,8 +225,11 @@ impl V2WatchHub {
             return;
         }
         let json = json::event(&event.event());
-        let _charge = memory.charge(size_of::<QueuedEvent>() + json.capacity());
-        let event = Rc::new(QueuedEvent { index: event.index(), json: json.into(), _charge });
+        // Long JSON has a charge of its own, which lasts until all connections have sent it.
+        let short_bytes = if json.len() < CHARGED_BYTES_MIN { json.capacity() } else { 0 };
+        let _charge = memory.charge(size_of::<QueuedEvent>() + short_bytes);
+        let json = charge_until_dropped(budget, json.into());
+        let event = Rc::new(QueuedEvent { index: event.index(), json, _charge });
         let pressure = budget.pressure();
         for watch_id in watch_ids {
             self.watches[watch_id].add(&event, pressure);
@@ -291,7 +295,6 @@ impl Watch {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
     use std::task::Waker;
 
     use urd_store::Store;
@@ -444,6 +447,19 @@ mod tests {
         assert!(received.iter().all(|(_, missed)| missed.is_some()));
         assert_eq!((received[0].0.len(), received[19].0.len()), (2, 0));
         assert_eq!(scene.budget.pressure(), MemoryPressure::Low);
+    }
+
+    #[test]
+    fn a_long_event_is_charged_until_it_is_sent() {
+        let mut scene = Scene::new();
+        scene.value = vec![b'v'; 100_000].into();
+        let watch = scene.enter("/k", false, false);
+        scene.happens(WriteAction::Set, "/k");
+        scene.deliver();
+        let unsent = scene.hub.poll(watch, &mut Context::from_waker(Waker::noop()));
+        assert!(unsent.is_ready() && scene.budget.used() >= 100_000);
+        drop(unsent);
+        assert!(scene.budget.used() < 100_000);
     }
 
     #[test]

@@ -5,8 +5,9 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
 use http::{HeaderValue, Method, Request, Response, StatusCode};
-use urd_base::error::Rejected;
+use urd_base::error::{Rejected, Unavailable};
 use urd_base::limits;
+use urd_base::race::after;
 use urd_member::published::Published;
 use urd_rpc::Status;
 use urd_rpc::body::Body;
@@ -24,7 +25,7 @@ use super::parameters::{KeyParameters, error_of};
 use super::refusal::{INSUFFICIENT, internal_error, v2_fail_if_damaged};
 use super::watch::V2WatchBody;
 use crate::memory::Charge;
-use crate::node::{LogAccess, Tasks, WatchAccess, linearizable, with_owned_state};
+use crate::node::{LogAccess, Tasks, WatchAccess, linearizable, with_owned_state, with_timeout};
 use crate::quota;
 use crate::workspace::Workspace;
 
@@ -195,7 +196,7 @@ async fn write<N: LogAccess>(
     share: &Share,
     admission: &Admission,
 ) -> Result<Response<Body>, V2Error> {
-    let _response_charge = charge_previous_value(node, path, share).await;
+    let _response_charge = charge_previous_value(node, path, share).await?;
     let now = node.unix_nanoseconds();
     let change = V2Request {
         action: action.into(),
@@ -236,24 +237,30 @@ async fn write<N: LogAccess>(
 }
 
 /// The response to a write has the key's previous value, however short the request is. If that value
-/// is long, this waits for memory as a large read does, and charges it.
+/// is long, this waits for memory as a large read does, but only until the write times out.
 async fn charge_previous_value<N: Tasks>(
     node: &Rc<N>,
     path: &V2Path,
     share: &Share,
-) -> Option<Charge> {
+) -> Result<Option<Charge>, V2Error> {
     let (view, path) = (node.published().view.clone(), path.clone());
     let find = move || V2Listing::new(view, &path, /* recursive */ false, /* now */ 0);
     // The write itself reports any error.
-    let value_bytes = node.run_store_read(find).await.ok()?.ok()?.bytes();
+    let Ok(Ok(listing)) = node.run_store_read(find).await else { return Ok(None) };
+    let value_bytes = listing.bytes();
+    drop(listing);
     if value_bytes <= limits::RANGE_AT_ONCE_BYTES {
-        return None;
+        return Ok(None);
     }
     let turns = &node.state().turns;
     if turns.memory().is_exhausted() {
-        turns.wait_for_turn(share).await;
+        let turn = after(turns.wait_for_turn(share), Ok(()));
+        let timeout = node.state().limits.request_timeout();
+        with_timeout(&**node, timeout, turn, || Err(Status::from(Unavailable::TimedOut)))
+            .await
+            .map_err(internal_error)?;
     }
-    Some(node.state().memory.charge(VALUE_COPIES * value_bytes))
+    Ok(Some(node.state().memory.charge(VALUE_COPIES * value_bytes)))
 }
 
 /// The expiry time `ttl` seconds after `now`, in nanoseconds of Unix time. `None` on overflow: the
