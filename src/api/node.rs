@@ -3,8 +3,10 @@
 //! Each trait is one kind of need, so that a function's bounds show what it does to the member.
 //! [`ApiNode`] is all of them.
 
+use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::task::Context;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -353,6 +355,20 @@ pub fn read_then<N: Tasks, T: Send + 'static>(
         return then(node, read());
     }
     node.spawn_with(|node| async move { then(&node, node.run_store_read(read).await) });
+}
+
+/// Polls the future in `pending`, if any, and removes it once it is ready. True if no future is
+/// left.
+pub fn poll_done(
+    pending: &mut Option<impl Future<Output = ()> + Unpin>,
+    context: &mut Context<'_>,
+) -> bool {
+    if let Some(future) = pending
+        && Pin::new(future).poll(context).is_ready()
+    {
+        *pending = None;
+    }
+    pending.is_none()
 }
 
 /// Work that is ready at once sets no timer.

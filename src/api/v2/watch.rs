@@ -24,8 +24,7 @@ use super::json;
 use super::parameters::KeyParameters;
 use super::refusal::v2_fail_if_damaged;
 use crate::memory::Charge;
-use crate::node::{StateAccess, Tasks, WatchAccess, fail_if_damaged};
-use crate::v3::watch::poll_done;
+use crate::node::{StateAccess, Tasks, WatchAccess, fail_if_damaged, poll_done};
 
 /// Most events of the v2 history that a watch searches before it yields to other tasks.
 const EVENTS_PER_SLICE: usize = 1024;

@@ -27,7 +27,6 @@ mod tests;
 
 use std::convert::Infallible;
 use std::future::poll_fn;
-use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll, ready};
 
@@ -55,7 +54,7 @@ use self::stream::{CLIENT_GONE, WatchStreamEnd};
 use super::access;
 use super::requests::decode;
 use super::waits::until_leaderless_or_migration_aborted;
-use crate::node::{DAMAGED, LeaderAccess, Tasks, WatchAccess, fail_if_damaged};
+use crate::node::{DAMAGED, LeaderAccess, Tasks, WatchAccess, fail_if_damaged, poll_done};
 
 /// Requests that a stream takes before other tasks run.
 const REQUESTS_PER_PASS: usize = 64;
@@ -261,20 +260,6 @@ impl<N: Tasks + WatchAccess> StreamTask<N> {
         }
         poll_done(&mut self.prefetch, context)
     }
-}
-
-/// Polls the future in `pending`, if any, and removes it once it is ready. True if no future is
-/// left.
-pub fn poll_done(
-    pending: &mut Option<impl Future<Output = ()> + Unpin>,
-    context: &mut Context<'_>,
-) -> bool {
-    if let Some(future) = pending
-        && Pin::new(future).poll(context).is_ready()
-    {
-        *pending = None;
-    }
-    pending.is_none()
 }
 
 /// Queues a bounded number of new events for the synced watchers of this shard. Returns true if

@@ -15,8 +15,9 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use prost::Message;
+use urd_api::node::poll_done;
 use urd_api::v3::requests::decode;
-use urd_api::v3::watch::{poll_done, send, watched_keys};
+use urd_api::v3::watch::{send, watched_keys};
 use urd_base::error::Unavailable;
 use urd_client::{Metadata, Raw};
 use urd_proto::etcdserverpb::watch_request::RequestUnion;
