@@ -147,7 +147,7 @@ impl ValueEncoding {
     pub(super) fn value_of(self, request: &PutRequest) -> StoredValue<'_> {
         match self {
             Self::Plain => StoredValue::plain(&request.value),
-            Self::WithCompressionByte => parse_marked(&request.value)
+            Self::WithCompressionByte => split_marked(&request.value)
                 .expect("invariant: marked values were checked by decoding"),
         }
     }
@@ -156,9 +156,13 @@ impl ValueEncoding {
 /// `None` if the value is malformed. Only [`StoredValue::is_readable`] finds damage inside a
 /// compressed value.
 pub(super) fn parse_marked(marked: &[u8]) -> Option<StoredValue<'_>> {
+    split_marked(marked).filter(|value| value.is_well_formed())
+}
+
+/// For a value that has passed [`parse_marked`].
+fn split_marked(marked: &[u8]) -> Option<StoredValue<'_>> {
     let Some((&form, stored)) = marked.split_first() else { return Some(StoredValue::EMPTY) };
     Some(StoredValue::stored(ValueForm::from_number(form)?, stored))
-        .filter(|value| value.is_well_formed())
 }
 
 /// The put as its client sent it.
@@ -197,6 +201,28 @@ fn for_each_put_mut(request: &mut TxnRequest, change: &mut impl FnMut(&mut PutRe
             Some(Request::RequestPut(put)) => change(put),
             Some(Request::RequestTxn(nested)) => for_each_put_mut(nested, change),
             _ => {}
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Reading a stored value cannot fail, so an entry with such a block must be refused.
+    #[test]
+    fn an_lz4_block_is_accepted_only_if_it_decompresses() {
+        let value = b"abcdefgh".repeat(100);
+        let head = [&[ValueForm::ChecksummedLz4 as u8, 0, 0, 0, 0], &800_u32.to_le_bytes()[..]];
+        let marked = [head.concat(), lz4_flex::block::compress(&value)].concat();
+        assert_eq!(parse_marked(&marked).unwrap().to_bytes(), value);
+        for offset in 1..marked.len() {
+            assert!(parse_marked(&marked[..offset]).is_none(), "cut at {offset}");
+            let mut flipped = marked.clone();
+            flipped[offset] ^= 0x80;
+            if let Some(accepted) = parse_marked(&flipped) {
+                assert_eq!(accepted.to_bytes().len(), value.len());
+            }
         }
     }
 }

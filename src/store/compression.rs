@@ -151,9 +151,13 @@ impl<'a> Compressed<'a> {
         Some(Self { len, checksum, is_lz4, payload })
     }
 
-    /// Whether a zstd frame is complete, and nothing follows it. Does not decompress.
+    /// Whether a zstd frame is complete, and nothing follows it. An LZ4 block has no frame, so
+    /// only it is decompressed for this check.
     pub(super) fn is_well_formed(self) -> bool {
-        self.is_lz4 || find_frame_compressed_size(self.payload) == Ok(self.payload.len())
+        if self.is_lz4 {
+            return self.decompress(&mut vec![0; self.len]);
+        }
+        find_frame_compressed_size(self.payload) == Ok(self.payload.len())
     }
 
     /// Decompresses the value into `out`, which must have its length. False if it is damaged.
