@@ -15,7 +15,7 @@ use urd_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion
 
 use super::failure::RequestFailure;
 use super::record::LiveKeyValue;
-use super::walk::{UserKeyBounds, walk_newest};
+use super::walk::{Unvisited, UserKeyBounds, walk_newest};
 use super::work::{self, spend};
 
 /// Progress in the compares of one transaction and those nested in it.
@@ -25,7 +25,7 @@ pub(super) struct Compares {
     /// evaluation resumes here.
     next_compare: usize,
     /// The keys that a paused compare has yet to visit. `None` if no compare is paused.
-    unvisited_keys: Option<UserKeyBounds>,
+    unvisited_keys: Option<Unvisited>,
     /// Cost of the keys and values compared so far; a transaction that exceeds a limit is rejected.
     /// Deleted keys cost nothing, so that all members compute the same cost.
     compared_cost: u64,
@@ -70,10 +70,9 @@ impl Compares {
     ) -> Poll<Checked<bool>> {
         // A compare that has paused has already seen a key.
         let mut has_keys = self.unvisited_keys.is_some();
-        let mut unvisited_keys = self
-            .unvisited_keys
-            .take()
-            .unwrap_or_else(|| UserKeyBounds::new(&compare.key, &compare.range_end));
+        let mut unvisited_keys = self.unvisited_keys.take().unwrap_or_else(|| {
+            Unvisited::ascending(UserKeyBounds::new(&compare.key, &compare.range_end))
+        });
         let mut holds = true;
         let walk_progress = walk_newest(reader, &mut unvisited_keys, work, |live, work| {
             let Comparison { order, read_value_bytes } = compare_key(compare, &live)?;

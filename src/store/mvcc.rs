@@ -22,7 +22,7 @@ use super::keys;
 use super::lease::{self, Lease};
 use super::record::{KeyRecord, LiveKeyValue, VersionRecord};
 use super::value::{StoredValue, UnreadValue};
-use super::walk::{UserKeyBounds, find_newest, walk_newest};
+use super::walk::{Unvisited, UserKeyBounds, find_newest, walk_newest};
 use super::work::{self, spend};
 
 /// Work budget for one batch of a range deletion or a lease revocation, which collects up to 1024
@@ -179,7 +179,7 @@ impl<'a> KeyWriter<'a> {
         request: &DeleteRangeRequest,
         work: &mut usize,
     ) -> Poll<Checked<()>> {
-        let mut bounds = UserKeyBounds::new(&request.key, &request.range_end);
+        let mut bounds = Unvisited::ascending(UserKeyBounds::new(&request.key, &request.range_end));
         spend(work, work::OPERATION_COST);
         self.delete_in_batches(work, |engine, keys_to_delete, work| {
             walk_newest(engine, &mut bounds, work, |live, work| {

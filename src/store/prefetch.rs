@@ -23,7 +23,7 @@ use super::lease::{Lease, attached_keys};
 use super::record::LiveKeyValue;
 use super::v2;
 use super::view::View;
-use super::walk::{UserKeyBounds, find_newest, walk_newest};
+use super::walk::{Unvisited, UserKeyBounds, find_newest, walk_newest};
 use super::work::spend;
 
 /// Cost of one look-up in a prefetch's byte budget.
@@ -232,7 +232,7 @@ impl Prefetch<'_> {
         // Keys beyond the budget are read when the request is applied.
         _ = walk_newest(
             reader,
-            &mut UserKeyBounds::new(key, range_end),
+            &mut Unvisited::ascending(UserKeyBounds::new(key, range_end)),
             &mut self.budget_bytes,
             |live, budget_bytes| {
                 spend(budget_bytes, LOOKUP_COST_BYTES + needed_parts.read_value(&live)?.len());

@@ -226,11 +226,12 @@ impl Scan {
         Ok(Some(ScanEnd { more: sorted.has_dropped_keys(), count }))
     }
 
-    /// Estimated memory of the keys and values that a sorted range keeps.
+    /// Estimated memory of the range's bounds, and of the keys and values that a sort keeps.
     pub(super) fn held_bytes(&self) -> usize {
         match &self.order {
-            Order::ByKey => 0,
-            Order::Sorted(sorted) => sorted.held_bytes(),
+            // Measuring and counting copy the bounds.
+            Order::ByKey => 3 * self.walk.held_bytes(),
+            Order::Sorted(sorted) => self.walk.held_bytes() + sorted.held_bytes(),
         }
     }
 

@@ -9,7 +9,7 @@ use std::task::Poll;
 pub(super) use urd_engine::Direction;
 use urd_engine::{ChangeId, Checked, EngineReader, IndexEntry};
 
-use super::record::LiveKeyValue;
+use super::record::{LiveKeyValue, LoadedKeyValue};
 use super::work::spend;
 
 /// Cost of reading one key in the budget of a scan step, besides the bytes that it yields.
@@ -17,6 +17,8 @@ const KEY_COST_BYTES: usize = 32;
 /// The most values that are prefetched together. Values are scattered over the history, so each is
 /// a cache miss.
 const BATCH_KEYS_MAX: usize = 32;
+/// The longest key that a paused walk copies.
+const COPIED_KEY_BYTES_MAX: usize = 1024;
 
 /// A range of user keys, from `from` up to and without `to`.
 #[derive(Clone, Debug)]
@@ -52,6 +54,58 @@ impl UserKeyBounds {
     }
 }
 
+/// The keys that a walk has yet to visit. Many walks may be paused at once, so a long key at which
+/// one continues stays in the history.
+#[derive(Clone, Debug)]
+pub(super) struct Unvisited {
+    bounds: UserKeyBounds,
+    direction: Direction,
+    /// The put whose key replaces the bound at which the walk begins.
+    long_key: Option<ChangeId>,
+}
+
+/// The key at which a walk continues.
+enum Position {
+    Copied(Vec<u8>),
+    KeyOf(ChangeId),
+}
+
+impl Position {
+    /// `None` for a long key that is not live, at which a walk cannot pause.
+    fn at(key: &[u8], live_version: Option<ChangeId>) -> Option<Self> {
+        if key.len() <= COPIED_KEY_BYTES_MAX {
+            return Some(Self::Copied(key.to_vec()));
+        }
+        live_version.map(Self::KeyOf)
+    }
+}
+
+impl Unvisited {
+    pub(super) fn ascending(bounds: UserKeyBounds) -> Self {
+        Self { bounds, direction: Direction::Ascending, long_key: None }
+    }
+
+    fn range<'a>(&'a self, reader: &'a EngineReader) -> Checked<(&'a [u8], Option<&'a [u8]>)> {
+        let (from, to) = self.bounds.range();
+        let Some(put) = self.long_key else { return Ok((from, to)) };
+        let key = LoadedKeyValue::read_existing(reader, put)?.key;
+        Ok(match self.direction {
+            Direction::Ascending => (key, to),
+            Direction::Descending => (from, Some(key)),
+        })
+    }
+
+    /// Makes `position` the start of an ascending walk, or the exclusive end of a descending one.
+    fn shrink_to(&mut self, position: Position) {
+        self.long_key = None;
+        match (position, self.direction) {
+            (Position::Copied(key), Direction::Ascending) => self.bounds.from = key,
+            (Position::Copied(key), Direction::Descending) => self.bounds.to = Some(key),
+            (Position::KeyOf(put), _) => self.long_key = Some(put),
+        }
+    }
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum WalkProgress {
     More,
@@ -62,8 +116,7 @@ pub(super) enum WalkProgress {
 pub(super) struct Walk {
     /// The walk sees the keys as they were right after this change; later changes are invisible.
     until: ChangeId,
-    direction: Direction,
-    unvisited: UserKeyBounds,
+    unvisited: Unvisited,
     /// Whether the walk's callback reads the keys' values. This flag only affects prefetching.
     pub(super) prefetches_values: bool,
 }
@@ -71,7 +124,14 @@ pub(super) struct Walk {
 impl Walk {
     /// A walk of the keys as they were after a change, which may be in the middle of a transaction.
     pub(super) fn new(bounds: UserKeyBounds, until: ChangeId, direction: Direction) -> Self {
-        Self { until, direction, unvisited: bounds, prefetches_values: false }
+        let unvisited = Unvisited { bounds, direction, long_key: None };
+        Self { until, unvisited, prefetches_values: false }
+    }
+
+    /// The memory of the bounds, which are as long as a request makes them.
+    pub(super) fn held_bytes(&self) -> usize {
+        let UserKeyBounds { from, to, .. } = &self.unvisited.bounds;
+        from.len() + to.as_ref().map_or(0, Vec::len)
     }
 
     /// Visits keys until none is left, `visit` breaks, or `budget` is spent. Each key costs the
@@ -84,11 +144,12 @@ impl Walk {
         budget: &mut usize,
         mut visit: impl FnMut(LiveKeyValue<'_>) -> Checked<ControlFlow<(), usize>>,
     ) -> Checked<WalkProgress> {
-        if !self.unvisited.is_one_key {
+        if !self.unvisited.bounds.is_one_key {
             return self.run_range(reader, budget, visit);
         }
-        let flow =
-            find_at(reader, &self.unvisited.from, self.until)?.map(&mut visit).transpose()?;
+        let flow = find_at(reader, &self.unvisited.bounds.from, self.until)?
+            .map(&mut visit)
+            .transpose()?;
         spend(budget, flow.and_then(ControlFlow::continue_value).unwrap_or(0));
         Ok(WalkProgress::Done)
     }
@@ -99,8 +160,9 @@ impl Walk {
         budget: &mut usize,
         mut visit: impl FnMut(LiveKeyValue<'_>) -> Checked<ControlFlow<(), usize>>,
     ) -> Checked<WalkProgress> {
-        let (from, to) = self.unvisited.range();
-        let (mut keys, limit) = match self.direction {
+        let (from, to) = self.unvisited.range(reader)?;
+        let direction = self.unvisited.direction;
+        let (mut keys, limit) = match direction {
             Direction::Ascending => (reader.keys_from(from, self.until)?, to),
             Direction::Descending => (reader.keys_before(to, self.until)?, Some(from)),
         };
@@ -108,8 +170,8 @@ impl Walk {
         // Keys are read in batches, so that their values can be prefetched together. Batches begin
         // small, since `visit` may stop after a few keys.
         let mut batch_len = 2;
-        let mut last_key = None;
-        let (next_key, last_visited_key) = 'walk: loop {
+        let mut last_visited = None;
+        let position = 'walk: loop {
             batch.clear();
             while batch.len() < batch_len
                 && let Some(key) = keys.try_next(limit)?
@@ -128,12 +190,15 @@ impl Walk {
             for &(key, entry) in &batch {
                 // Pause once the budget is spent, but not before the first key, so that each call
                 // makes progress.
+                let next = (key, entry.filter(|entry| entry.is_live).map(|entry| entry.id));
                 if *budget == 0
-                    && let Some(last_key) = last_key
+                    && let Some(last) = last_visited
+                    && let (key, put) = if direction == Direction::Ascending { next } else { last }
+                    && let Some(position) = Position::at(key, put)
                 {
-                    break 'walk (key, last_key);
+                    break 'walk position;
                 }
-                last_key = Some(key);
+                last_visited = Some(next);
                 let flow = match entry.and_then(|entry| LiveKeyValue::of_entry(reader, entry)) {
                     Some(live) => visit(live)?,
                     // The key is deleted, or does not exist yet, as of the change `until`.
@@ -145,13 +210,7 @@ impl Walk {
                 spend(budget, cost_bytes.saturating_add(KEY_COST_BYTES));
             }
         };
-        // Shrink the range to the keys that are left for the next call. Its end is exclusive.
-        match self.direction {
-            Direction::Ascending => next_key.clone_into(&mut self.unvisited.from),
-            Direction::Descending => {
-                last_visited_key.clone_into(self.unvisited.to.get_or_insert_default())
-            }
-        }
+        self.unvisited.shrink_to(position);
         Ok(WalkProgress::More)
     }
 }
@@ -161,25 +220,27 @@ impl Walk {
 /// unvisited range in `unvisited`.
 pub(super) fn walk_newest<'a>(
     reader: &'a EngineReader,
-    unvisited: &mut UserKeyBounds,
+    unvisited: &mut Unvisited,
     work: &mut usize,
     mut visit: impl FnMut(LiveKeyValue<'a>, &mut usize) -> Checked<ControlFlow<()>>,
 ) -> Poll<Checked<()>> {
-    if unvisited.is_one_key {
-        if let Some(live) = find_newest(reader, &unvisited.from)? {
+    if unvisited.bounds.is_one_key {
+        if let Some(live) = find_newest(reader, &unvisited.bounds.from)? {
             // No key follows, so a break changes nothing.
             _ = visit(live, work)?;
         }
         return Poll::Ready(Ok(()));
     }
-    let mut keys = reader.keys_from(&unvisited.from, ChangeId::MAX)?;
+    let (from, to) = unvisited.range(reader)?;
+    let mut keys = reader.keys_from(from, ChangeId::MAX)?;
     let mut is_first = true;
-    while let Some(live) =
-        keys.next_live(unvisited.to.as_deref())?.and_then(|it| LiveKeyValue::of_entry(reader, it))
-    {
+    while let Some(live) = keys.next_live(to)?.and_then(|it| LiveKeyValue::of_entry(reader, it)) {
         // Never pause before the first key, so that each call makes progress.
-        if !is_first && *work == 0 {
-            live.key.clone_into(&mut unvisited.from);
+        if !is_first
+            && *work == 0
+            && let Some(position) = Position::at(live.key, Some(live.id))
+        {
+            unvisited.shrink_to(position);
             return Poll::Pending;
         }
         is_first = false;

@@ -70,6 +70,35 @@ fn a_range_may_go_on_in_parts_after_any_slice() {
 }
 
 #[test]
+fn a_paused_range_holds_no_long_key() {
+    const KEY_BYTES: usize = 5000;
+    let key = |nth: usize| format!("key{nth:02}{}", "-".repeat(KEY_BYTES * (nth % 5).min(1)));
+    let mut feed = Feed::new();
+    for nth in 0..40 {
+        ok(feed.apply(&Command::Put(put(&key(nth), "value"))));
+    }
+    for nth in (0..40).filter(|nth| nth % 7 < 3) {
+        ok(feed.apply(&Command::DeleteRange(delete(&key(nth), ""))));
+    }
+    let view = feed.view();
+    let rng = &mut fastrand::Rng::with_seed(1);
+    for (sort_order, revision) in [(0, 0), (2, 0), (0, 20), (2, 20)] {
+        let request = RangeRequest { sort_order, revision, ..range("key", "\0") };
+        let expected = view.range(&request).unwrap();
+        assert_eq!(range_in_slices(&view, &request, 0), expected, "{request:?}");
+        assert_eq!(range_in_parts(&view, &request, 100, rng), expected, "{request:?}");
+        let mut scan = RangeScan::new(view.clone(), &request).unwrap().expect("readable");
+        while scan.step(0, &mut BytesMut::new()).unwrap() == RangeStep::More {
+            assert!(scan.held_bytes() < KEY_BYTES, "{request:?}");
+        }
+    }
+    let all = Command::DeleteRange(delete("key", "\0"));
+    ok(feed.apply(&all));
+    assert_eq!(feed.view().range(&range("key", "\0")).unwrap().expect("readable").count, 0);
+    feed.finish();
+}
+
+#[test]
 fn a_slice_keeps_to_its_budget() {
     const BUDGET: usize = 1000;
     // One key-value may exceed the budget, and none here is larger than this.
