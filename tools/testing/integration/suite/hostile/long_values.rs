@@ -25,39 +25,85 @@ fn start() -> Server {
         .start()
 }
 
+const FORM: &[(&str, &str)] = &[("Content-Type", "application/x-www-form-urlencoded")];
+
+fn modified_index(event: &str) -> u64 {
+    let event: serde_json::Value = serde_json::from_str(event).expect("an event");
+    event["node"]["modifiedIndex"].as_u64().expect("an index")
+}
+
+/// Returns the index of the write.
+fn put_long_value(endpoint: &str) -> u64 {
+    // Each of these bytes takes six in JSON, so the socket cannot take a whole response.
+    let body = format!("value={}", "\u{1}".repeat(1_000_000));
+    let put =
+        RawRequest { method: "PUT", path: "/v2/keys/long", headers: FORM, body: body.as_bytes() };
+    modified_index(&exchange(endpoint, ANSWER_MAX, &put).expect("a put").body)
+}
+
+fn send_unread(endpoint: &str, target: &str) -> TcpStream {
+    let mut socket = TcpStream::connect(endpoint).expect("connect");
+    write!(socket, "{target} HTTP/1.1\r\nHost: urd\r\nContent-Length: 0\r\n\r\n").expect("send");
+    socket
+}
+
+/// Leaves responses unread until a request has to wait. The member must stay within its limit.
+fn exhaust_memory(server: &Server, target: &str) -> Vec<TcpStream> {
+    let endpoint = server.endpoint();
+    let waiting = || metric(&endpoint, "urd_memory_reads_waiting") as usize;
+    let mut unread = Vec::new();
+    while waiting() == 0 {
+        let socket = send_unread(&endpoint, target);
+        socket.set_nonblocking(true).expect("a socket");
+        wait_until("the value, or a waiting call", ANSWER_MAX, || {
+            socket.peek(&mut [0; 4096]).is_ok_and(|bytes| bytes == 4096) || waiting() > 0
+        });
+        unread.push(socket);
+        let used = process::anonymous_bytes(server.pid());
+        assert!(used < LIMIT, "{target}: {:.0} MiB", process::mib(used));
+    }
+    unread
+}
+
+#[test]
+fn a_v2_write_that_gets_no_memory_times_out_unapplied() {
+    if only_urd(REASON) {
+        return;
+    }
+    process::allow_many_files();
+    let server = start();
+    let endpoint = server.endpoint();
+    let first_index = put_long_value(&endpoint);
+    let watch = "GET /v2/keys/long?wait=true&waitIndex=1";
+    let mut unread = exhaust_memory(&server, watch);
+    let waiting = || metric(&endpoint, "urd_memory_reads_waiting");
+    wait_until("a queue that outlasts the timeout", ANSWER_MAX, || {
+        unread.extend((0..50).map(|_| send_unread(&endpoint, watch)));
+        waiting() > 200.0
+    });
+    let put =
+        RawRequest { method: "PUT", path: "/v2/keys/long", headers: FORM, body: b"value=new" };
+    let response = exchange(&endpoint, ANSWER_MAX, &put).expect("a response");
+    assert!(response.status == 500 && response.body.contains("timed out"), "{}", response.status);
+
+    // A short value needs no such memory, and its index shows that nothing was written in between.
+    let short = exchange(&endpoint, ANSWER_MAX, &RawRequest { path: "/v2/keys/short", ..put });
+    assert_eq!(modified_index(&short.expect("a put").body), first_index + 1);
+}
+
 #[test]
 fn unread_v2_values_wait_for_memory() {
     if only_urd(REASON) {
         return;
     }
-    // Each of these bytes takes six in JSON, so the socket cannot take a whole response.
-    let body = format!("value={}", "\u{1}".repeat(1_000_000));
     for target in [
         "GET /v2/keys/long",
         "GET /v2/keys/long?wait=true&waitIndex=1",
         "PUT /v2/keys/long?refresh=true&ttl=600&prevExist=true",
     ] {
         let server = start();
-        let endpoint = server.endpoint();
-        let headers = &[("Content-Type", "application/x-www-form-urlencoded")];
-        let put =
-            RawRequest { method: "PUT", path: "/v2/keys/long", headers, body: body.as_bytes() };
-        assert_eq!(exchange(&endpoint, ANSWER_MAX, &put).expect("a put").status, 201);
-
-        let waiting = || metric(&endpoint, "urd_memory_reads_waiting") as usize;
-        let mut unread = Vec::new();
-        while waiting() == 0 {
-            let mut socket = TcpStream::connect(&endpoint).expect("connect");
-            write!(socket, "{target} HTTP/1.1\r\nHost: urd\r\nContent-Length: 0\r\n\r\n")
-                .expect("send");
-            socket.set_nonblocking(true).expect("a socket");
-            wait_until("the value, or a waiting call", ANSWER_MAX, || {
-                socket.peek(&mut [0; 4096]).is_ok_and(|bytes| bytes == 4096) || waiting() > 0
-            });
-            unread.push(socket);
-            let used = process::anonymous_bytes(server.pid());
-            assert!(used < LIMIT, "{target}: {:.0} MiB", process::mib(used));
-        }
+        put_long_value(&server.endpoint());
+        exhaust_memory(&server, target);
     }
 }
 
