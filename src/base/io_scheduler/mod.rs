@@ -26,7 +26,7 @@ pub fn observe(window: LogWindow) {
     BUDGET.lock().observe(window);
 }
 
-/// While one of these exists, [`IoClass::Engine`] does not wait.
+/// While one of these exists, [`IoClass::Engine`] does not wait, and jobs do not yield the CPU.
 pub struct EngineUrgency(());
 
 impl EngineUrgency {
@@ -34,6 +34,10 @@ impl EngineUrgency {
     pub fn declare() -> Self {
         BUDGET.lock().urgencies += 1;
         Self(())
+    }
+
+    fn is_declared() -> bool {
+        BUDGET.lock().urgencies > 0
     }
 }
 

@@ -4,7 +4,7 @@ use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
-use super::{IoClass, ThreadIoMeter};
+use super::{EngineUrgency, IoClass, ThreadIoMeter};
 
 /// The work between two pauses of [`JobPace::count_record`].
 const STEP_BYTES: usize = 512 << 10;
@@ -43,17 +43,18 @@ impl JobPace {
         }
     }
 
-    /// Waits until the I/O budget covers the pages that the job has read from disk. It always yields
-    /// the CPU, because a shard would otherwise wait for the scheduler's next tick, up to 10 ms.
+    /// Waits until the I/O budget covers the pages that the job has read from disk. It yields the
+    /// CPU, because a shard would otherwise wait for the scheduler's next tick, up to 10 ms. An urgent
+    /// job keeps the CPU: beside busy processes, each yield costs it a time slice of every one of them.
     pub fn pause(&mut self) {
         self.step_bytes = 0;
         let Some(meter) = &mut self.meter else { return };
         let wait = meter.charge(IoClass::Engine);
-        if wait.is_zero() {
-            std::thread::yield_now();
-        } else {
+        if !wait.is_zero() {
             self.first_wait_at.get_or_insert_with(Instant::now);
             std::thread::sleep(wait);
+        } else if !EngineUrgency::is_declared() {
+            std::thread::yield_now();
         }
         self.paced_for = self.first_wait_at.map_or(Duration::ZERO, |at| at.elapsed());
     }
