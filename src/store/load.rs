@@ -36,6 +36,14 @@ pub struct ImportedChange<'a> {
     pub put: Option<KeyRecord<'a>>,
 }
 
+/// How a store that is built from imported data stores their values.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ImportedValues {
+    Plain,
+    /// Wherever that saves enough.
+    Compressed,
+}
+
 /// The raft index, term and revisions at which a store built from imported data begins.
 #[derive(Clone, Copy, Debug)]
 pub struct LoadPosition {
@@ -122,7 +130,7 @@ impl ImportedTables {
         Ok(())
     }
 
-    /// Builds the store in an empty engine. `changes` returns all changes in the order of
+    /// Builds the store. `changes` returns all changes in the order of
     /// revisions. It is called twice: first to check them and to find keys whose lease is missing,
     /// then to write them. `after_change` is called after each change, so that the caller can write
     /// a checkpoint to free memory.
@@ -130,10 +138,10 @@ impl ImportedTables {
         self,
         position: &LoadPosition,
         changes: impl Fn() -> I,
-        engine: Engine,
+        values: ImportedValues,
         mut after_change: impl FnMut(&mut Engine) -> Result<(), E>,
     ) -> Result<Store, LoadError<E>> {
-        let mut loader = Loader::new(engine, self.check_changes(changes())?);
+        let mut loader = Loader::new(self.check_changes(changes())?, values);
         let mut changes = changes().peekable();
         while changes.peek().is_some() {
             let batch: Result<Vec<_>, E> = changes.by_ref().take(KEYS_PER_LOOK_UP).collect();
@@ -182,16 +190,18 @@ pub struct Orphans {
 pub struct Loader {
     engine: Engine,
     orphans: Orphans,
+    values: ImportedValues,
     last_change: Option<ChangeId>,
     scratch: Scratch,
     compression_buffer: Vec<u8>,
 }
 
 impl Loader {
-    pub fn new(engine: Engine, orphans: Orphans) -> Self {
+    pub fn new(orphans: Orphans, values: ImportedValues) -> Self {
         Self {
-            engine,
+            engine: Engine::new(),
             orphans,
+            values,
             last_change: None,
             scratch: Scratch::default(),
             compression_buffer: Vec::new(),
@@ -207,13 +217,17 @@ impl Loader {
         &self.orphans
     }
 
-    /// Adds the next change, and compresses its value if that saves enough.
+    /// Adds the next change.
     pub fn add<E>(&mut self, change: &ImportedChange<'_>) -> Result<(), LoadError<E>> {
         let change_id = check_next_change(change, &mut self.last_change)?;
-        let Self { engine, orphans, scratch, compression_buffer, .. } = self;
+        let Self { engine, orphans, values, scratch, compression_buffer, .. } = self;
         let put = change.put.map(|put| {
             let lease = if orphans.changes.contains(&change_id) { Lease::NONE } else { put.lease };
-            KeyRecord { lease, value: compress_if_worthwhile(put.value, compression_buffer), ..put }
+            let value = match values {
+                ImportedValues::Plain => put.value,
+                ImportedValues::Compressed => compress_if_worthwhile(put.value, compression_buffer),
+            };
+            KeyRecord { lease, value, ..put }
         });
         KeyWriter::new(engine, scratch, change_id.revision).write_copied(
             change_id,

@@ -12,7 +12,7 @@
 use urd_base::ids::Revision;
 use urd_engine::Engine;
 use urd_store::Store;
-use urd_store::load::{ImportedTables, Loader, Orphans};
+use urd_store::load::{ImportedTables, ImportedValues, Loader, Orphans};
 
 use super::bolt::read::Database;
 use super::buckets::{self, meta};
@@ -68,7 +68,7 @@ impl Conversion {
     /// a missing lease: they get none.
     pub fn new(orphans: Orphans) -> Self {
         Self {
-            loader: Loader::new(Engine::new(), orphans),
+            loader: Loader::new(orphans, ImportedValues::Compressed),
             last_change_key: Vec::new(),
             complete_revision: Revision(0),
             first_compacted_revision: None,

@@ -3,12 +3,13 @@
 use std::ops::ControlFlow;
 
 use urd_base::ids::{LeaseId, Revision};
-use urd_engine::Engine;
 
 use super::generator::Generator;
 use super::{Feed, put};
 use crate::command::Command;
-use crate::load::{ImportedChange, ImportedTables, LoadError, LoadPosition, Loader, Orphans};
+use crate::load::{
+    ImportedChange, ImportedTables, ImportedValues, LoadError, LoadPosition, Loader, Orphans,
+};
 use crate::{KeyRecord, Store, StoredValue, View, for_each_version, keys};
 
 #[derive(Debug, PartialEq)]
@@ -72,7 +73,7 @@ fn build(
     position: &LoadPosition,
     changes: &Changes,
 ) -> Result<Store, LoadError<String>> {
-    contents.build(position, || changes.iter(), Engine::new(), |_| Ok(()))
+    contents.build(position, || changes.iter(), ImportedValues::Compressed, |_| Ok(()))
 }
 
 fn contents(view: &View) -> ImportedTables {
@@ -176,7 +177,7 @@ fn a_loader_finds_the_keys_whose_lease_is_gone() {
     let mut changes = Changes::of(&view);
     changes.0[0].put.as_mut().expect("a put").2 = 5;
     let load = |orphans| {
-        let mut loader = Loader::new(Engine::new(), orphans);
+        let mut loader = Loader::new(orphans, ImportedValues::Compressed);
         for change in changes.iter() {
             loader.add::<String>(&change.expect("in memory")).expect("a sound change");
         }

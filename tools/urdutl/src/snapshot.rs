@@ -7,8 +7,9 @@ use std::thread;
 use urd_base::progress::Tracker;
 use urd_formats::etcd::history::{self, Taken};
 use urd_formats::etcd::snapshot::{DatabaseStatus, has_hash, verify};
-use urd_formats::etcd::{EtcdFileError, restore};
+use urd_formats::etcd::{EtcdFileError, quota, restore};
 use urd_start::new_member::{NewMember, NewMemberError};
+use urd_store::load::ImportedValues;
 use urd_tools::progress::ProgressLine;
 use urd_tools::size::show_size;
 
@@ -64,6 +65,10 @@ pub(crate) struct RestoreArgs {
     /// canceled. Needs --bump-revision
     #[arg(long)]
     mark_compacted: bool,
+    /// Whether to compress long values. By default, only if they would otherwise take more than half
+    /// the quota of the member that took the snapshot
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    compress_values: Option<bool>,
     /// Ignored; accepted for compatibility with etcdutl
     #[arg(long, value_name = "BYTES")]
     initial_memory_map_size: Option<u64>,
@@ -159,7 +164,12 @@ fn restore_backup(args: &RestoreArgs, out: &mut impl Write) -> Result<(), Failur
     let (checked, store, written) = thread::scope(|scope| {
         let check = scope.spawn(|| if checks_hash { verify(&database) } else { database.check() });
         let store = member.build(|write| {
-            restore::build_with_progress(&database, args.bump_revision, &tracker, write)
+            let values = match args.compress_values {
+                Some(true) => ImportedValues::Compressed,
+                Some(false) => ImportedValues::Plain,
+                None => quota::values_to_fit_source(&database).map_err(to_failure)?,
+            };
+            restore::build_with_progress(&database, args.bump_revision, values, &tracker, write)
                 .map_err(to_failure)
         });
         let written = tracker.progress();

@@ -13,6 +13,7 @@ use urd_proto::etcdserverpb::{
 };
 use urd_store::Store;
 use urd_store::command::{Batch, BatchBuilder, Command};
+use urd_store::load::ImportedValues;
 use urd_store::load::Orphans;
 
 use super::*;
@@ -260,9 +261,35 @@ fn the_position_equals_that_of_the_view() {
 /// Restores a snapshot of `store`, with `bump` added to the revision.
 fn restored(store: &mut Store, bump: u64) -> Store {
     let database = Database::from_bytes(to_bytes(store.publish()).unwrap()).expect("a database");
-    let mut restored = restore::build(&database, bump, |_| Ok(())).expect("a store");
+    let mut restored =
+        restore::build(&database, bump, ImportedValues::Compressed, |_| Ok(())).expect("a store");
     history::restore(&database, &mut restored).expect("a history");
     restored
+}
+
+#[test]
+fn a_restore_compresses_only_what_would_take_half_the_quota() {
+    let mut feed = Feed::new();
+    let value: String = (0..20_000).map(|number| format!("{{\"port\":{number}}}")).collect();
+    feed.put(b"a", value.as_bytes(), 0);
+    let view = feed.store.publish();
+    let restored_bytes = |plan: ExportPlan| {
+        let mut file = Vec::new();
+        plan.write_chunks(|chunk| io::Write::write_all(&mut file, chunk)).unwrap();
+        let database = Database::from_bytes(file).expect("a database");
+        let values = quota::values_to_fit_source(&database).unwrap();
+        let mut store = restore::build(&database, 0, values, |_| Ok(())).expect("a store");
+        store.publish().snapshot().bytes_in_use() as usize
+    };
+    let plan = || ExportPlan::new(view.clone());
+    let (ample, tight) = (4 * value.len() as i64, 2 * value.len() as i64);
+    for fitting in [plan().with_quota(ample), plan().with_quota(-1), plan().without_own_buckets()] {
+        assert!(restored_bytes(fitting) > value.len());
+    }
+    // Earlier releases recorded no quota.
+    for too_large in [plan().with_quota(tight), plan()] {
+        assert!(restored_bytes(too_large) < value.len() / 2);
+    }
 }
 
 #[test]
