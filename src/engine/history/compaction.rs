@@ -12,14 +12,12 @@ use urd_base::coverage::RarePath;
 use urd_base::ids::Revision;
 use urd_base::io_scheduler::JobPace;
 
+use super::replaced::VersionLocator;
 use super::segment::{SLOT_BYTES, bytes_in_history_and_index};
 use super::{DeadRecords, History, HistoryPart, RecordLocation};
 use crate::change::ChangeId;
 use crate::damage::Checked;
 use crate::sizes::EngineSizes;
-
-/// How many versions ahead `mark_all_dead` prefetches.
-const PREFETCH_DISTANCE: usize = 8;
 
 pub(crate) struct Compaction {
     /// A copy of the history in which all segments are frozen.
@@ -144,13 +142,10 @@ impl CompactionResult {
         pace: &mut JobPace,
     ) -> Checked<()> {
         versions.sort_unstable_by_key(|(id, _)| id.revision);
-        for (position, &(id, key_bytes)) in versions.iter().enumerate() {
-            if let Some((upcoming, _)) = versions.get(position + PREFETCH_DISTANCE) {
-                history.prefetch_slot(*upcoming);
-            }
+        let mut locator = VersionLocator::new(history);
+        for &(id, key_bytes) in versions.iter() {
             pace.count_record(0);
-            let RecordLocation { segment_number, record_index, .. } =
-                history.replaced_version(id)?;
+            let RecordLocation { segment_number, record_index, .. } = *locator.find(id)?;
             self.mark_dead(history, segment_number, record_index, key_bytes)?;
         }
         versions.clear();

@@ -307,16 +307,6 @@ impl History {
         Ok(Some(RecordLocation { segment_number, records, record_index }))
     }
 
-    /// The location of the version `id`, which a change that is not compacted names as its previous
-    /// one.
-    #[inline]
-    fn replaced_version(&self, id: ChangeId) -> Checked<RecordLocation<'_>> {
-        match self.location_of(id)? {
-            Some(location) => Ok(location),
-            None => panic!("invariant: {id:?} is kept until a compaction reaches its successor"),
-        }
-    }
-
     /// The segment and the index of the record `id`, unless it is missing or dead.
     #[inline]
     pub(crate) fn find(&self, id: ChangeId) -> Checked<Option<(Records<'_>, usize)>> {

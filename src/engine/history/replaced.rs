@@ -7,8 +7,36 @@ use super::{History, HistoryChange, HistoryCursor, RecordLocation};
 use crate::change::ChangeId;
 use crate::damage::Checked;
 
-/// Versions are prefetched and looked up in batches, so that their cache misses overlap.
-const VERSIONS_PER_BATCH: usize = 32;
+/// So many versions are sorted and then looked up together, which takes about a millisecond.
+const VERSIONS_PER_BATCH: usize = if cfg!(test) { 32 } else { 16 * 1024 };
+const IS_KEPT: &str = "invariant: a version is kept until a compaction reaches its successor";
+
+/// Finds the records of versions that uncompacted changes have replaced. Each search begins where
+/// the last one ended, so it is fast if the versions are sorted.
+pub(super) struct VersionLocator<'a> {
+    history: &'a History,
+    last: Option<(ChangeId, RecordLocation<'a>)>,
+}
+
+impl<'a> VersionLocator<'a> {
+    pub(super) fn new(history: &'a History) -> Self {
+        Self { history, last: None }
+    }
+
+    #[inline(always)]
+    pub(super) fn find(&mut self, id: ChangeId) -> Checked<&RecordLocation<'a>> {
+        let is_in_last_segment = self.last.as_ref().is_some_and(|(_, last)| last.records.spans(id));
+        if !is_in_last_segment {
+            self.last = self.history.location_of(id)?.map(|location| (id, location));
+        }
+        let Some((last_id, location)) = &mut self.last else { panic!("{id:?}: {IS_KEPT}") };
+        let start = (location.record_index, *last_id);
+        location.record_index = location.records.count_before_from(start, id)?;
+        *last_id = id;
+        assert!(location.records.id(location.record_index)? == id, "{id:?}: {IS_KEPT}");
+        Ok(location)
+    }
+}
 
 /// The set of key versions that were written up to revision `written_until`, and overwritten or
 /// deleted up to revision `replaced_until`. It takes a bit for each record of the history, and is
@@ -22,6 +50,8 @@ pub struct ReplacedVersions {
     resume_at: Option<ChangeId>,
     /// A bitmap for each segment, which stays empty until one of its bits is set.
     bitmaps: Vec<Vec<u64>>,
+    /// Versions that are not in `bitmaps` yet.
+    batch: Vec<ChangeId>,
 }
 
 impl ReplacedVersions {
@@ -32,6 +62,7 @@ impl ReplacedVersions {
             replaced_until,
             resume_at: Some(ChangeId::default()),
             bitmaps: Vec::new(),
+            batch: Vec::new(),
         }
     }
 
@@ -47,32 +78,28 @@ impl ReplacedVersions {
         // removed.
         let mut changes =
             history.changes(resume_at.max(ChangeId::first_of(history.compacted_before)))?;
-        let mut paused_at = None;
-        let mut batch = Vec::with_capacity(VERSIONS_PER_BATCH);
         while let Some(id) = changes.peek()?.filter(|id| id.revision <= self.replaced_until) {
             if *budget_bytes == 0 {
-                paused_at = Some(id);
-                break;
+                self.resume_at = Some(id);
+                return Ok(false);
             }
             let change = changes.try_next()?.expect("invariant: it was peeked");
             *budget_bytes = budget_bytes.saturating_sub(visit(&change));
-            if let Some(id) = change.previous.filter(|id| id.revision <= self.written_until) {
-                history.prefetch_slot(id);
-                batch.push(id);
-            }
-            if batch.len() == VERSIONS_PER_BATCH {
-                self.add_all(history, &mut batch)?;
+            self.batch.extend(change.previous.filter(|id| id.revision <= self.written_until));
+            if self.batch.len() == VERSIONS_PER_BATCH {
+                self.add_batch(history)?;
             }
         }
-        self.add_all(history, &mut batch)?;
-        self.resume_at = paused_at;
-        Ok(paused_at.is_none())
+        self.add_batch(history)?;
+        self.resume_at = None;
+        Ok(true)
     }
 
-    fn add_all(&mut self, history: &History, batch: &mut Vec<ChangeId>) -> Checked<()> {
-        for id in batch.drain(..) {
-            let RecordLocation { segment_number, records, record_index, .. } =
-                history.replaced_version(id)?;
+    fn add_batch(&mut self, history: &History) -> Checked<()> {
+        self.batch.sort_unstable_by_key(|id| id.revision);
+        let mut locator = VersionLocator::new(history);
+        for id in self.batch.drain(..) {
+            let &RecordLocation { segment_number, ref records, record_index } = locator.find(id)?;
             self.bitmaps.resize_with(self.bitmaps.len().max(segment_number + 1), Vec::new);
             let bits = &mut self.bitmaps[segment_number];
             bits.resize(records.len().div_ceil(64), 0);

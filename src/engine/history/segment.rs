@@ -263,9 +263,13 @@ impl<'a> Records<'a> {
         }
     }
 
-    /// Counts the segment's records before change `id`. The first probes interpolate, with the
-    /// density between the last two, because compactions leave fewer old records than new ones. Later
-    /// probes bisect.
+    /// Whether `id` is in a later revision than the first record, and not after the last.
+    #[inline]
+    pub(super) fn spans(&self, id: ChangeId) -> bool {
+        id.revision > self.first_revision && id <= self.last_id
+    }
+
+    /// Counts the segment's records before change `id`.
     #[inline]
     pub(crate) fn count_before(&self, id: ChangeId) -> Checked<usize> {
         if id > self.last_id {
@@ -274,12 +278,24 @@ impl<'a> Records<'a> {
         if id.revision < self.first_revision {
             return Ok(0);
         }
+        self.count_before_from((0, ChangeId::first_of(self.first_revision)), id)
+    }
+
+    /// Like `count_before`, with the index and the id of a record nearby. The first probes
+    /// interpolate, with the density between the last two, because compactions leave fewer old
+    /// records than new ones. Later probes bisect.
+    #[inline]
+    pub(super) fn count_before_from(
+        &self,
+        near: (usize, ChangeId),
+        id: ChangeId,
+    ) -> Checked<usize> {
         let mut records_per_revision = self.records_per_revision();
-        let mut last_probe = (0, self.first_revision);
+        let mut last_probe = (near.0, near.1.revision);
         let mut low = 0;
         let mut high = self.len();
         let mut estimated_index =
-            (id.revision.0 - self.first_revision.0) as f64 * records_per_revision;
+            near.0 as f64 + (id.revision.0 - near.1.revision.0) as f64 * records_per_revision;
         let mut probes = 0;
         while low < high {
             let middle = if probes < INTERPOLATED_PROBES {
