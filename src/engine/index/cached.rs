@@ -97,7 +97,7 @@ impl CachedLookUps {
         Ok(Self {
             index_identity: Arc::clone(index_identity),
             stale_from: runs.last().map_or(Revision(0), |run| run.footer.newest_revision),
-            hashes: descents.iter().map(|it| it.hash).collect(),
+            hashes: descents.iter().map(|it| it.probe.hash).collect(),
             keys,
             keys_and_payloads,
         })

@@ -12,7 +12,7 @@ use urd_base::ids::Revision;
 use super::Index;
 use crate::change::ChangeId;
 use crate::damage::Checked;
-use crate::run::filter::KeyHash;
+use crate::run::filter::{FilterProbe, KeyHash};
 use crate::run::{IndexEntry, RunCursor};
 
 /// A search gives up once it has skipped this many keys.
@@ -51,12 +51,12 @@ impl Index {
         let found = FoundChanges { changes: Vec::new(), end: query.revisions.end };
         let mut search = Search { query, found, skipped_keys: 0 };
         let is_one_key = query.last_key == Bound::Included(query.first_key);
-        let hash = is_one_key.then(|| KeyHash::of(query.first_key));
+        let probe = is_one_key.then(|| FilterProbe::new(KeyHash::of(query.first_key)));
         for run in &self.runs {
             let revisions = run.footer.oldest_revision..run.footer.newest_revision.next();
             let may_have_changes = revisions.end > start
                 && revisions.start < search.found.end
-                && hash.map_or(Ok(true), |hash| run.may_have(hash))?;
+                && probe.as_ref().map_or(Ok(true), |probe| run.may_have(probe))?;
             if may_have_changes && !search.read(RunCursor::new(run), revisions)? {
                 return Ok(None);
             }

@@ -22,7 +22,7 @@ pub use self::keys::{KeyCursor, TableCursor};
 pub(crate) use self::writer::{MemoryMerges, run_count_to_merge};
 use crate::change::ChangeId;
 use crate::damage::{Checked, unwrap_heap_read};
-use crate::run::filter::KeyHash;
+use crate::run::filter::{FilterProbe, KeyHash};
 use crate::run::{IndexEntry, Run, RunCursor, RunNode, RunQueue, find_newest};
 
 /// The compacted revision of the tables. They have no history, so all their entries have the
@@ -137,7 +137,7 @@ impl Index {
             .iter()
             .rev()
             .take_while(|run| run.footer.newest_revision >= cached.stale_from);
-        Ok(find_newest(runs, key, hash, until)?.or(cached.entry))
+        Ok(find_newest(runs, key, &FilterProbe::new(hash), until)?.or(cached.entry))
     }
 
     /// Does nothing if there are cached look-ups, because then only a few small runs are searched.

@@ -2,15 +2,18 @@
 
 use std::sync::Arc;
 
-use super::filter::KeyHash;
+use super::filter::FilterProbe;
 use super::{IndexEntry, Run, RunNode};
 use crate::blob::Blob;
 use crate::change::ChangeId;
 use crate::damage::Checked;
+use crate::map::prefetch_lines;
 
 /// The cursor steps over at most this many entries of one key. For more, a seek from the root is
 /// cheaper.
 const STEPS_BEFORE_SEEK: usize = 8;
+/// A merge prefetches this far beyond the entry that it takes.
+const PREFETCH_DISTANCE_BYTES: usize = 1024;
 
 /// The entry at which a scan of a whole run continues. The default is the run's first entry.
 #[derive(Clone, Copy, Default)]
@@ -104,6 +107,16 @@ impl<'a> RunCursor<'a> {
         self.load_entry()
     }
 
+    /// Prefetches the next cells into the CPU's cache, which does not follow a reader across pages.
+    #[inline(always)]
+    pub(super) fn prefetch_ahead(&self) {
+        if let Some(run) = self.run {
+            let bytes = run.blob.raw_bytes();
+            let offset = self.cell.as_ptr().addr() - bytes.as_ptr().addr();
+            prefetch_lines(bytes.get(offset + PREFETCH_DISTANCE_BYTES..).unwrap_or_default(), 1);
+        }
+    }
+
     /// Decodes the entry at the cursor's position, which moves to the next leaf if it is past the
     /// current one.
     #[inline(always)]
@@ -174,11 +187,11 @@ impl<'a> RunCursor<'a> {
 pub(crate) fn find_newest<'a>(
     runs: impl Iterator<Item = &'a Arc<Run>>,
     key: &[u8],
-    hash: KeyHash,
+    probe: &FilterProbe,
     until: ChangeId,
 ) -> Checked<Option<IndexEntry<'a>>> {
     for run in runs {
-        if run.footer.oldest_revision <= until.revision && run.may_have(hash)? {
+        if run.footer.oldest_revision <= until.revision && run.may_have(probe)? {
             let mut cursor = RunCursor::new(run);
             cursor.seek(key, until)?;
             if cursor.entry.is_some_and(|entry| entry.key == key) {

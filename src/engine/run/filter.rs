@@ -40,18 +40,32 @@ impl KeyHash {
     }
 
     #[inline]
-    pub(super) fn may_be_in(self, block: &[u8]) -> bool {
-        let words = block.as_chunks().0.iter().zip(self.word_masks());
-        words.fold(0, |missing, (word, bit)| missing | bit & !u32::from_le_bytes(*word)) == 0
-    }
-
-    #[inline]
     pub(super) fn add_to(self, filter: &mut [u8]) {
         let block_offset = self.block_offset(filter.len());
         let words = filter[block_offset..block_offset + BLOCK_BYTES].as_chunks_mut().0;
         for (word, bit) in words.iter_mut().zip(self.word_masks()) {
             *word = (u32::from_le_bytes(*word) | bit).to_le_bytes();
         }
+    }
+}
+
+/// A key's hash with its bits, which are the same in all filters.
+#[derive(Clone, Copy)]
+pub(crate) struct FilterProbe {
+    pub(crate) hash: KeyHash,
+    word_masks: [u32; 8],
+}
+
+impl FilterProbe {
+    #[inline]
+    pub(crate) fn new(hash: KeyHash) -> Self {
+        Self { hash, word_masks: hash.word_masks() }
+    }
+
+    #[inline(always)]
+    pub(super) fn may_be_in(&self, block: &[u8]) -> bool {
+        let words = block[..BLOCK_BYTES].as_chunks().0.iter().zip(&self.word_masks);
+        words.fold(0, |missing, (word, bit)| missing | bit & !u32::from_le_bytes(*word)) == 0
     }
 }
 
@@ -71,7 +85,9 @@ mod tests {
         for number in 0..keys {
             hash(number).add_to(&mut filter);
         }
-        let passes = |hash: KeyHash| hash.may_be_in(&filter[hash.block_offset(filter.len())..]);
+        let passes = |hash: KeyHash| {
+            FilterProbe::new(hash).may_be_in(&filter[hash.block_offset(filter.len())..])
+        };
         assert!((0..keys).map(hash).all(passes));
         let false_positives = (keys..2 * keys).filter(|number| passes(hash(*number))).count();
         assert!(false_positives < 100, "{false_positives}");

@@ -78,20 +78,26 @@ fn merge(
     out: &mut Vec<u8>,
 ) -> Checked<bool> {
     while budget_bytes > 0
-        && let Some((mut entry, cell)) = queue.try_next()?
+        && let Some(RunCursor { entry: Some(entry), cell, .. }) = queue.first()
     {
-        let encoded_was_live = entry.was_live;
         budget_bytes = budget_bytes.saturating_sub(cell.len());
-        if entry.id.revision < compacted_before {
-            while queue.peek() == Some(entry.key)
-                && let Some((older, cell)) = queue.try_next()?
-            {
-                entry.was_live = older.was_live;
-                budget_bytes = budget_bytes.saturating_sub(cell.len());
-            }
-            if !entry.is_live && !entry.was_live {
-                continue;
-            }
+        if entry.id.revision >= compacted_before {
+            builder.push(entry, Some(cell), out);
+            queue.advance()?;
+            continue;
+        }
+        let (mut entry, cell) = (*entry, *cell);
+        let encoded_was_live = entry.was_live;
+        queue.advance()?;
+        while let Some(RunCursor { entry: Some(older), cell, .. }) = queue.first()
+            && older.key == entry.key
+        {
+            entry.was_live = older.was_live;
+            budget_bytes = budget_bytes.saturating_sub(cell.len());
+            queue.advance()?;
+        }
+        if !entry.is_live && !entry.was_live {
+            continue;
         }
         // The encoded entry is out of date if `was_live` has changed.
         let cell = (entry.was_live == encoded_was_live).then_some(cell);

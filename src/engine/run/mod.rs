@@ -21,7 +21,7 @@ use urd_base::numbers::{ByteReader, put_numbers};
 
 pub(crate) use self::count::{KeyBounds, LiveKeyCounter};
 pub(crate) use self::cursor::{RunCursor, find_newest};
-use self::filter::KeyHash;
+use self::filter::{FilterProbe, KeyHash};
 pub(crate) use self::merge::Merge;
 pub use self::node::IndexEntry;
 pub(crate) use self::node::RunNode;
@@ -228,11 +228,11 @@ impl Run {
     }
 
     /// Tests the Bloom filter. Always true for a run without one.
-    #[inline]
-    pub(crate) fn may_have(&self, hash: KeyHash) -> Checked<bool> {
-        let block_offset = self.filter_block_offset(hash);
+    #[inline(always)]
+    pub(crate) fn may_have(&self, probe: &FilterProbe) -> Checked<bool> {
+        let block_offset = self.filter_block_offset(probe.hash);
         Ok(self.footer.filter_bytes == 0
-            || hash.may_be_in(self.blob.read(block_offset..block_offset + filter::BLOCK_BYTES)?))
+            || probe.may_be_in(self.blob.read(block_offset..block_offset + filter::BLOCK_BYTES)?))
     }
 
     /// The run's last entry before a search bound. `count_before_bound` returns how many of a

@@ -1,20 +1,19 @@
 //! Looks up many keys at the same time.
 //!
 //! One look-up misses the cache at a filter, and twice at each of the lower nodes, and each miss
-//! waits for the one before. Here all keys take each step together, so their misses overlap.
+//! waits for the one before. Here all keys take each step together, so their misses overlap. The
+//! prefetches of a step follow each other closely, because one that also misses the TLB holds up
+//! all but the next few hundred instructions.
 
 use std::sync::Arc;
 
 use super::build::leaf_end;
-use super::filter::{BLOCK_BYTES, KeyHash};
+use super::filter::{BLOCK_BYTES, FilterProbe, KeyHash};
 use super::node::BRANCH_BYTES;
-use super::{IndexEntry, Run, find_newest};
+use super::{IndexEntry, Run, SLOT_LINES, find_newest};
 use crate::change::ChangeId;
 use crate::damage::Checked;
 use crate::map::{CACHE_LINE_BYTES, prefetch_lines};
-
-/// Bloom filters of runs below this size are not prefetched: they are in the CPU's cache anyway.
-const PREFETCHED_RUN_BYTES_MIN: usize = 256 << 10;
 
 /// Whether a batch of look-ups expects the index nodes in memory or on the disk, which decides how
 /// it prefetches them.
@@ -29,7 +28,7 @@ pub enum Residence {
 /// One key's descent from the root of a run to a leaf.
 pub(crate) struct Descent<'r, 'k> {
     pub(crate) key: &'k [u8],
-    pub(crate) hash: KeyHash,
+    pub(crate) probe: FilterProbe,
     /// The index runs, oldest first, up to the newest one that may have the key by its Bloom
     /// filter. That one is searched first.
     candidate_runs: &'r [Arc<Run>],
@@ -44,6 +43,14 @@ impl<'r> Descent<'r, '_> {
         self.candidate_runs.last()
     }
 
+    #[inline(always)]
+    fn prefetch_slot_line(&self, line: usize) {
+        if let Some(run) = self.current_run() {
+            let offset = self.node_offset + line * CACHE_LINE_BYTES;
+            prefetch_lines(run.blob.raw_bytes().get(offset..).unwrap_or_default(), 1);
+        }
+    }
+
     #[inline]
     fn prefetch_cells(&self) -> Checked<()> {
         if let Some(run) = self.current_run() {
@@ -53,7 +60,7 @@ impl<'r> Descent<'r, '_> {
         Ok(())
     }
 
-    /// Moves one level down, and prefetches the child.
+    /// Moves one level down. A child on the disk is requested from it.
     #[inline]
     fn step_down(&mut self, residence: Residence) -> Checked<()> {
         let run = self.current_run().expect("invariant: a descent with levels left is in a run");
@@ -69,7 +76,7 @@ impl<'r> Descent<'r, '_> {
             Residence::Disk if !run.blob.was_page_read(offset) => {
                 run.blob.prefetch_from_disk(offset..offset + BRANCH_BYTES);
             }
-            _ => run.prefetch_slots(offset),
+            _ => {}
         }
         Ok(())
     }
@@ -87,7 +94,7 @@ impl<'r> Descent<'r, '_> {
             // The key may begin the next leaf of this run.
             None => self.candidate_runs,
         };
-        find_newest(runs.iter().rev(), self.key, self.hash, ChangeId::MAX)
+        find_newest(runs.iter().rev(), self.key, &self.probe, ChangeId::MAX)
     }
 }
 
@@ -100,39 +107,47 @@ pub(crate) fn descend<'r, 'k>(
 ) -> Checked<Vec<Descent<'r, 'k>>> {
     let new_descent = |key| Descent {
         key,
-        hash: KeyHash::of(key),
+        probe: FilterProbe::new(KeyHash::of(key)),
         candidate_runs: &[],
         node_offset: 0,
         levels_left: 0,
     };
     let mut descents = Vec::with_capacity(32);
     descents.extend(keys.map(new_descent));
-    let mut unmatched: Vec<&mut Descent<'r, 'k>> = descents.iter_mut().collect();
+    let mut pending: Vec<&mut Descent<'r, 'k>> = descents.iter_mut().collect();
     // Test the Bloom filters from the newest run to the oldest, and stop for each key at its first
     // match.
     for (run_index, run) in runs.iter().enumerate().rev() {
-        if run.blob.len() >= PREFETCHED_RUN_BYTES_MIN {
-            for descent in &unmatched {
-                run.prefetch_filter_block(descent.hash);
-            }
+        for descent in &pending {
+            run.prefetch_filter_block(descent.probe.hash);
         }
-        for descent in &mut unmatched {
-            if run.may_have(descent.hash)? {
+        let mut position = 0;
+        while let Some(descent) = pending.get_mut(position) {
+            if run.may_have(&descent.probe)? {
                 descent.candidate_runs = &runs[..=run_index];
                 descent.node_offset = run.footer.root_offset as usize;
                 descent.levels_left = run.footer.height;
+                pending.swap_remove(position);
+            } else {
+                position += 1;
             }
         }
-        unmatched.retain(|it| it.candidate_runs.is_empty());
     }
     // All keys descend one level at a time, so that their cache misses overlap.
-    while descents.iter().any(|it| it.levels_left > 0) {
-        for descent in descents.iter().filter(|it| it.levels_left > 0) {
+    let mut pending: Vec<_> = descents.iter_mut().filter(|it| it.levels_left > 0).collect();
+    while !pending.is_empty() {
+        for descent in &pending {
             descent.prefetch_cells()?;
         }
-        for descent in descents.iter_mut().filter(|it| it.levels_left > 0) {
+        for descent in &mut pending {
             descent.step_down(residence)?;
         }
+        for line in 0..SLOT_LINES {
+            for descent in &pending {
+                descent.prefetch_slot_line(line);
+            }
+        }
+        pending.retain(|it| it.levels_left > 0);
     }
     // Prefetch within the leaves only if they are in memory: this reads each leaf, and so could
     // wait for the disk.

@@ -86,10 +86,25 @@ impl<'a> RunQueue<'a> {
     /// The next entry in ascending order, with its cell.
     #[inline(always)]
     pub(crate) fn try_next(&mut self) -> Checked<Option<(IndexEntry<'a>, &'a [u8])>> {
-        let Some((_, cursor_index)) = self.sorted.pop() else { return Ok(None) };
-        let RunCursor { entry, cell, .. } = self.cursors[cursor_index];
-        self.cursors[cursor_index].next_entry()?;
-        self.enqueue(cursor_index, Direction::Ascending);
-        Ok(entry.map(|entry| (entry, cell)))
+        let next = self.first().and_then(|cursor| Some((cursor.entry?, cursor.cell)));
+        self.advance()?;
+        Ok(next)
+    }
+
+    /// The cursor that has the next entry.
+    #[inline(always)]
+    pub(super) fn first(&self) -> Option<&RunCursor<'a>> {
+        self.sorted.last().map(|(_, cursor_index)| &self.cursors[*cursor_index])
+    }
+
+    /// Moves past the next entry in ascending order.
+    #[inline(always)]
+    pub(super) fn advance(&mut self) -> Checked<()> {
+        if let Some((_, cursor_index)) = self.sorted.pop() {
+            self.cursors[cursor_index].prefetch_ahead();
+            self.cursors[cursor_index].next_entry()?;
+            self.enqueue(cursor_index, Direction::Ascending);
+        }
+        Ok(())
     }
 }

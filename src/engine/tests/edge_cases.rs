@@ -7,7 +7,7 @@ use urd_base::ids::Revision;
 use urd_wal::disk::memory::MemoryDisk;
 
 use super::{open_small, small_engine};
-use crate::run::filter::KeyHash;
+use crate::run::filter::{FilterProbe, KeyHash};
 use crate::{AllowedJobs, ChangeId, CountProgress, Engine, EngineSizes, KeyCursor, Residence};
 
 fn key(number: u64) -> Vec<u8> {
@@ -197,7 +197,7 @@ fn every_file_of_keys_but_the_oldest_has_a_filter() {
         write(&mut engine, &mut revision, &key(number), Some(b""));
         block_on(engine.run_all_jobs(&disk, wanted)).unwrap();
     }
-    let missing = KeyHash::of(b"missing");
+    let missing = &FilterProbe::new(KeyHash::of(b"missing"));
     let is_searched: Vec<_> =
         engine.keys.runs.iter().map(|run| run.may_have(missing).unwrap()).collect();
     assert_eq!(is_searched, [true, false, false]);
