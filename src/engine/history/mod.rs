@@ -330,47 +330,56 @@ impl History {
     /// A cursor at the first record at or after `from`. It may be at the end of a segment.
     pub(crate) fn changes(&self, from: ChangeId) -> Checked<HistoryCursor<'_>> {
         let segment_number = self.segment_number_of(from);
-        let record_index = match self.segment_at(segment_number) {
+        let records = self.segment_at(segment_number);
+        let record_index = match &records {
             Some(records) => records.count_before(from)?,
             None => 0,
         };
-        Ok(HistoryCursor { history: self, segment_number, record_index })
+        Ok(HistoryCursor { history: self, records, segment_number, record_index })
     }
 }
 
 /// Iterates over the changes that no compaction has removed, in the order of their ids.
 pub struct HistoryCursor<'a> {
     history: &'a History,
+    /// The segment `segment_number`. `None` at the end of the history.
+    records: Option<Records<'a>>,
     segment_number: usize,
     record_index: usize,
 }
 
 impl<'a> HistoryCursor<'a> {
-    /// Returns the segment that has the next change, or `None` at the end of the history.
-    #[inline]
-    fn skip_dead_records(&mut self) -> Option<Records<'a>> {
-        loop {
-            let records = self.history.segment_at(self.segment_number)?;
+    #[inline(always)]
+    fn skip_dead_records(&mut self) {
+        while let Some(records) = &self.records {
             while self.record_index < records.len() {
                 if !records.is_dead(self.record_index) {
-                    return Some(records);
+                    return;
                 }
                 self.record_index += 1;
             }
-            self.segment_number += 1;
-            self.record_index = 0;
+            self.next_segment();
         }
     }
 
-    /// The id of the next change, without reading its record.
-    #[inline]
-    pub fn peek(&mut self) -> Checked<Option<ChangeId>> {
-        self.skip_dead_records().map(|records| records.id(self.record_index)).transpose()
+    #[cold]
+    fn next_segment(&mut self) {
+        self.segment_number += 1;
+        self.record_index = 0;
+        self.records = self.history.segment_at(self.segment_number);
     }
 
-    #[inline]
+    /// The id of the next change, without reading its record.
+    #[inline(always)]
+    pub fn peek(&mut self) -> Checked<Option<ChangeId>> {
+        self.skip_dead_records();
+        self.records.as_ref().map(|records| records.id(self.record_index)).transpose()
+    }
+
+    #[inline(always)]
     pub fn try_next(&mut self) -> Checked<Option<HistoryChange<'a>>> {
-        let Some(records) = self.skip_dead_records() else { return Ok(None) };
+        self.skip_dead_records();
+        let Some(records) = &self.records else { return Ok(None) };
         let change = records.read_sequentially(self.record_index)?;
         self.record_index += 1;
         Ok(Some(change))

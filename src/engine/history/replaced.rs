@@ -118,8 +118,8 @@ impl ReplacedVersions {
             .get(changes.segment_number)
             .and_then(|bits| bits.get(changes.record_index / 64));
         let is_replaced = word.is_some_and(|word| word >> (changes.record_index % 64) & 1 != 0);
-        if is_replaced && let Some(records) = changes.skip_dead_records() {
-            records.read_ahead(changes.record_index)?;
+        if is_replaced && let Some(records) = &changes.records {
+            records.read_ahead(changes.record_index, &records.byte_range(changes.record_index)?)?;
             changes.record_index += 1;
         }
         Ok(is_replaced)

@@ -66,15 +66,12 @@ impl Rewrite {
                 }
                 // Read ahead even across dead records, which are not copied: a sequential read is
                 // faster than a seek.
-                let record_end = records.byte_range(index)?.end;
-                part.segment.blob.read_ahead(self.read_ahead_offset, record_end);
-                self.read_ahead_offset = record_end;
-                let (id, record) = match records.read(index) {
-                    Ok((change, record)) => (change.id, record),
-                    Err(damage) => {
-                        let id = records.id(index)?;
-                        (id, &self.replacements.get(&id).ok_or(damage)?[..])
-                    }
+                let (id, range) = records.id_and_range(index)?;
+                part.segment.blob.read_ahead(self.read_ahead_offset, range.end);
+                self.read_ahead_offset = range.end;
+                let record = match records.bytes_to_copy(id, range) {
+                    Ok(record) => record,
+                    Err(damage) => self.replacements.get(&id).ok_or(damage)?,
                 };
                 out.extend_from_slice(record);
                 self.slot_table.push(id, record.len());

@@ -23,6 +23,8 @@ pub(super) const INDEX_ENTRY_OVERHEAD_BYTES: u64 = 20;
 
 /// A sequential reader requests the slots from the disk in batches of this many.
 const SLOTS_PER_READ_AHEAD: usize = 8192;
+/// A sequential reader prefetches the records this far ahead into the CPU's cache.
+const PREFETCH_DISTANCE_BYTES: usize = 1024;
 /// A search for a record interpolates this many probes before it bisects.
 const INTERPOLATED_PROBES: usize = 8;
 /// Cache lines to prefetch at the start of a record.
@@ -80,7 +82,7 @@ impl<'a> HistoryChange<'a> {
     }
 
     /// `None` if the record is malformed or its checksum is wrong.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn decode(id: ChangeId, record: &'a [u8]) -> Option<Self> {
         let mut input = ByteReader { unread: record };
         if input.u32()? != record_checksum(id, input.unread) {
@@ -144,6 +146,18 @@ struct RecordSlot {
     record_end: u32,
 }
 
+impl RecordSlot {
+    #[inline(always)]
+    fn decode(slot: &[u8; SLOT_BYTES]) -> Self {
+        let (numbers, _) = slot.as_chunks();
+        Self {
+            revisions_after_first: u32::from_le_bytes(numbers[0]),
+            sub: u32::from_le_bytes(numbers[1]),
+            record_end: u32::from_le_bytes(numbers[2]),
+        }
+    }
+}
+
 /// Read access to the records of a segment, or of the write buffer.
 #[derive(Clone, Copy)]
 pub(crate) struct Records<'a> {
@@ -171,63 +185,88 @@ impl<'a> Records<'a> {
         self.file.unwrap_or(&Blob::in_memory(Vec::new())).damage(offset, what)
     }
 
+    /// The slots from `first` to `last`, with their pages verified: unlike a record, a slot has no
+    /// checksum.
+    #[inline(always)]
+    fn verified_slots(&self, first: usize, last: usize) -> Checked<&'a [[u8; SLOT_BYTES]]> {
+        if let Some(file) = self.file {
+            let offset_of = |index| self.data.len() + index * SLOT_BYTES;
+            file.read(offset_of(first)..offset_of(last + 1))?;
+        }
+        Ok(&self.slots[first..=last])
+    }
+
     #[inline(always)]
     fn slot(&self, index: usize) -> Checked<RecordSlot> {
-        if let Some(file) = self.file {
-            let offset = self.data.len() + index * SLOT_BYTES;
-            // This read only verifies the page's checksum: unlike a record, a slot has none.
-            file.read(offset..offset + SLOT_BYTES)?;
-        }
-        let (numbers, _) = self.slots[index].as_chunks();
-        Ok(RecordSlot {
-            revisions_after_first: u32::from_le_bytes(numbers[0]),
-            sub: u32::from_le_bytes(numbers[1]),
-            record_end: u32::from_le_bytes(numbers[2]),
-        })
+        Ok(RecordSlot::decode(&self.verified_slots(index, index)?[0]))
     }
 
     /// The revision saturates only in a damaged file.
     #[inline(always)]
-    pub(crate) fn id(&self, index: usize) -> Checked<ChangeId> {
-        let RecordSlot { revisions_after_first, sub, .. } = self.slot(index)?;
-        Ok(ChangeId {
-            revision: Revision(self.first_revision.0.saturating_add(revisions_after_first.into())),
-            sub,
-        })
+    fn id_in(&self, slot: &RecordSlot) -> ChangeId {
+        let revision = self.first_revision.0.saturating_add(slot.revisions_after_first.into());
+        ChangeId { revision: Revision(revision), sub: slot.sub }
     }
 
-    #[inline]
+    #[inline(always)]
+    pub(crate) fn id(&self, index: usize) -> Checked<ChangeId> {
+        Ok(self.id_in(&self.slot(index)?))
+    }
+
+    #[inline(always)]
+    pub(super) fn id_and_range(&self, index: usize) -> Checked<(ChangeId, Range<usize>)> {
+        let slots = self.verified_slots(index.saturating_sub(1), index)?;
+        let begin = if index == 0 { 0 } else { RecordSlot::decode(&slots[0]).record_end };
+        let slot = RecordSlot::decode(&slots[slots.len() - 1]);
+        Ok((self.id_in(&slot), begin as usize..slot.record_end as usize))
+    }
+
+    #[inline(always)]
     pub(crate) fn byte_range(&self, index: usize) -> Checked<Range<usize>> {
-        let begin = if index == 0 { 0 } else { self.slot(index - 1)?.record_end };
-        Ok(begin as usize..self.slot(index)?.record_end as usize)
+        Ok(self.id_and_range(index)?.1)
     }
 
     /// Verifies the checksum of record `index`, and returns the decoded change and the record's
     /// bytes.
     #[inline]
     pub(crate) fn read(&self, index: usize) -> Checked<(HistoryChange<'a>, &'a [u8])> {
-        let id = self.id(index)?;
-        let range = self.byte_range(index)?;
+        let (id, range) = self.id_and_range(index)?;
         let record = self.data.get(range.clone()).unwrap_or_default();
-        let change = HistoryChange::decode(id, record).map(|change| (change, record));
+        Ok((self.decode(id, range)?, record))
+    }
+
+    #[inline(always)]
+    fn decode(&self, id: ChangeId, range: Range<usize>) -> Checked<HistoryChange<'a>> {
+        let change = HistoryChange::decode(id, self.data.get(range.clone()).unwrap_or_default());
         change.ok_or_else(|| self.damage(range.start, "the record checksum does not match"))
     }
 
-    /// Like `read`, but with read-ahead.
-    #[inline]
-    pub(crate) fn read_sequentially(&self, index: usize) -> Checked<HistoryChange<'a>> {
-        self.read_ahead(index)?;
-        self.read(index).map(|(change, _)| change)
+    /// The bytes of a record, to be copied with its checksum. Only a record in a file is verified.
+    #[inline(always)]
+    pub(super) fn bytes_to_copy(&self, id: ChangeId, range: Range<usize>) -> Checked<&'a [u8]> {
+        if self.file.is_some() {
+            self.decode(id, range.clone())?;
+        }
+        Ok(&self.data[range])
     }
 
-    /// Prefetches from the disk for a reader that has moved to `index` from the last record before
-    /// it that is not dead.
-    #[inline]
-    pub(super) fn read_ahead(&self, index: usize) -> Checked<()> {
+    /// Like `read`, but with read-ahead.
+    #[inline(always)]
+    pub(crate) fn read_sequentially(&self, index: usize) -> Checked<HistoryChange<'a>> {
+        let (id, range) = self.id_and_range(index)?;
+        self.read_ahead(index, &range)?;
+        prefetch_lines(self.data.get(range.end + PREFETCH_DISTANCE_BYTES..).unwrap_or_default(), 2);
+        self.decode(id, range)
+    }
+
+    /// Prefetches from the disk for a reader that has moved to the record `index`, at `range`, from
+    /// the last one before it that is not dead.
+    #[inline(always)]
+    pub(super) fn read_ahead(&self, index: usize, range: &Range<usize>) -> Checked<()> {
         let Some(file) = self.file else { return Ok(()) };
         let from = (0..index).rfind(|it| !self.is_dead(*it)).map_or(0, |previous| previous + 1);
-        let from_offset = if from == 0 { 0 } else { self.slot(from - 1)?.record_end };
-        file.read_ahead(from_offset as usize, self.slot(index)?.record_end as usize);
+        let from_offset = if from == index { range.start } else { self.byte_range(from)?.start };
+        file.read_ahead(from_offset, range.end);
         // The slots follow all records, so they need their own read-ahead.
         if from.next_multiple_of(SLOTS_PER_READ_AHEAD) <= index {
             let offset = self.data.len() + index * SLOT_BYTES;
@@ -503,7 +542,8 @@ pub(crate) fn join(parts: &[Records<'_>]) -> Checked<Vec<u8>> {
     for part in parts {
         out.extend_from_slice(part.data);
         for index in 0..part.len() {
-            slot_table.push(part.id(index)?, part.byte_range(index)?.len());
+            let (id, range) = part.id_and_range(index)?;
+            slot_table.push(id, range.len());
         }
     }
     slot_table.finish(&mut out);

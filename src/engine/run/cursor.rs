@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use super::filter::FilterProbe;
 use super::{IndexEntry, Run, RunNode};
-use crate::blob::Blob;
 use crate::change::ChangeId;
 use crate::damage::Checked;
 use crate::map::prefetch_lines;
@@ -137,11 +136,7 @@ impl<'a> RunCursor<'a> {
         let Some(run) = self.run else { return Ok(false) };
         while self.next_node_offset < run.nodes_end() {
             self.leaf_offset = self.next_node_offset;
-            let (node, next_node_offset) = if self.is_full_scan {
-                run.read_node_with(self.leaf_offset, Blob::read_reverified)?
-            } else {
-                run.node(self.leaf_offset)?
-            };
+            let (node, next_node_offset) = run.read_node(self.leaf_offset, self.is_full_scan)?;
             if self.is_full_scan {
                 run.blob.read_ahead(self.leaf_offset, next_node_offset);
             }

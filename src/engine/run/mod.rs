@@ -177,23 +177,21 @@ impl Run {
 
     /// Returns the node at `offset`, and the offset of the next one.
     #[inline(always)]
-    fn read_node_with<'a>(
-        &'a self,
-        offset: usize,
-        read_range: impl Fn(&'a Blob, std::ops::Range<usize>) -> Checked<&'a [u8]>,
-    ) -> Checked<(RunNode<'a>, usize)> {
+    fn read_node(&self, offset: usize, verifies_again: bool) -> Checked<(RunNode<'_>, usize)> {
         // Read the node's length without verifying the checksum: the whole node, with its header,
         // is verified next.
         let length =
             RunNode::length(self.blob.read_unverified(offset..offset + node::HEADER_BYTES)?);
-        let node =
-            RunNode::parse(Some(&self.blob), read_range(&self.blob, offset..offset + length)?);
+        let range = offset..offset + length;
+        let bytes =
+            if verifies_again { self.blob.read_reverified(range) } else { self.blob.read(range) };
+        let node = RunNode::parse(Some(&self.blob), bytes?);
         Ok((node.ok_or_else(|| self.blob.damage(offset, "an invalid node"))?, offset + length))
     }
 
     #[inline]
     fn node(&self, offset: usize) -> Checked<(RunNode<'_>, usize)> {
-        self.read_node_with(offset, Blob::read)
+        self.read_node(offset, false)
     }
 
     /// The byte offset of the child in which a search for `(key, id)` continues after the branch at
