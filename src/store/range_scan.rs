@@ -83,7 +83,7 @@ impl RangeScan {
         encode_next(&self.view, &mut self.scan, budget_bytes, out)
     }
 
-    /// Estimated memory of the range's bounds, and of the keys and values that a sort keeps.
+    /// Estimated memory of the keys and values that a sorted range keeps.
     pub fn held_bytes(&self) -> usize {
         self.scan.held_bytes()
     }

@@ -25,7 +25,6 @@ use crate::node::{
     run_read_step,
 };
 use crate::read::WaitingRead;
-use crate::workspace::Workspace;
 
 /// Protobuf's field number of `RangeStreamResponse.range_response`.
 const RESPONSE_FIELD: u32 = 1;
@@ -63,10 +62,6 @@ pub(super) fn answer<N: MaintenanceAccess>(
             Ok(scan) => scan,
             Err(status) => return reply.fail(status),
         };
-        let mut workspace = Workspace::new(&*node);
-        // The bounds of a request are served even if they exceed the limit of a workspace.
-        workspace.set(scan.held_bytes()).ok();
-        stall_guard.holds(&workspace);
         let stream = RefCell::new(reply.stream());
         let sent = send(&*node, &published, scan, &stream, &share, &mut stall_guard).await;
         stream.into_inner().finish(sent.err().unwrap_or(Status::OK));

@@ -33,6 +33,7 @@ impl<'a> VersionLocator<'a> {
         let start = (location.record_index, *last_id);
         location.record_index = location.records.count_before_from(start, id)?;
         *last_id = id;
+        location.records.prefetch_slots_after(location.record_index);
         assert!(location.records.id(location.record_index)? == id, "{id:?}: {IS_KEPT}");
         Ok(location)
     }

@@ -23,7 +23,7 @@ pub(super) const INDEX_ENTRY_OVERHEAD_BYTES: u64 = 20;
 
 /// A sequential reader requests the slots from the disk in batches of this many.
 const SLOTS_PER_READ_AHEAD: usize = 8192;
-/// A sequential reader prefetches the records this far ahead into the CPU's cache.
+/// A sequential reader prefetches this far ahead into the CPU's cache.
 const PREFETCH_DISTANCE_BYTES: usize = 1024;
 /// A search for a record interpolates this many probes before it bisects.
 const INTERPOLATED_PROBES: usize = 8;
@@ -289,6 +289,13 @@ impl<'a> Records<'a> {
         let slots =
             self.slots.get((estimated_index as usize).saturating_sub(1)..).unwrap_or_default();
         prefetch_lines(slots.as_flattened(), SLOT_LINES);
+    }
+
+    /// For a reader that moves through the slots in small leaps.
+    #[inline]
+    pub(super) fn prefetch_slots_after(&self, index: usize) {
+        let ahead = self.slots.as_flattened().get(index * SLOT_BYTES + PREFETCH_DISTANCE_BYTES..);
+        prefetch_lines(ahead.unwrap_or_default(), 2 * SLOT_LINES);
     }
 
     #[inline]

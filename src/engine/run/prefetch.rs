@@ -118,8 +118,11 @@ pub(crate) fn descend<'r, 'k>(
     // Test the Bloom filters from the newest run to the oldest, and stop for each key at its first
     // match.
     for (run_index, run) in runs.iter().enumerate().rev() {
-        for descent in &pending {
-            run.prefetch_filter_block(descent.probe.hash);
+        // The next run's blocks arrive while this one's are tested.
+        if let Some(next_run) = runs[..run_index].last() {
+            for descent in &pending {
+                next_run.prefetch_filter_block(descent.probe.hash);
+            }
         }
         let mut position = 0;
         while let Some(descent) = pending.get_mut(position) {
