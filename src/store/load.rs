@@ -39,6 +39,8 @@ pub struct ImportedChange<'a> {
 /// How a store that is built from imported data stores their values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ImportedValues {
+    /// Except for the first that compresses well. The store records whether it has such a value,
+    /// and members that restore the same data must agree on all records, whatever their choice.
     Plain,
     /// Wherever that saves enough.
     Compressed,
@@ -191,6 +193,7 @@ pub struct Loader {
     engine: Engine,
     orphans: Orphans,
     values: ImportedValues,
+    has_compressed: bool,
     last_change: Option<ChangeId>,
     scratch: Scratch,
     compression_buffer: Vec<u8>,
@@ -202,6 +205,7 @@ impl Loader {
             engine: Engine::new(),
             orphans,
             values,
+            has_compressed: false,
             last_change: None,
             scratch: Scratch::default(),
             compression_buffer: Vec::new(),
@@ -220,12 +224,13 @@ impl Loader {
     /// Adds the next change.
     pub fn add<E>(&mut self, change: &ImportedChange<'_>) -> Result<(), LoadError<E>> {
         let change_id = check_next_change(change, &mut self.last_change)?;
-        let Self { engine, orphans, values, scratch, compression_buffer, .. } = self;
+        let Self { engine, orphans, values, has_compressed, scratch, compression_buffer, .. } =
+            self;
         let put = change.put.map(|put| {
             let lease = if orphans.changes.contains(&change_id) { Lease::NONE } else { put.lease };
             let value = match values {
-                ImportedValues::Plain => put.value,
-                ImportedValues::Compressed => compress_if_worthwhile(put.value, compression_buffer),
+                ImportedValues::Plain if *has_compressed => put.value,
+                _ => compress_if_worthwhile(put.value, compression_buffer),
             };
             KeyRecord { lease, value, ..put }
         });
@@ -234,7 +239,8 @@ impl Loader {
             change.key,
             put.as_ref(),
         )?;
-        if put.is_some_and(|put| put.value.form() != ValueForm::Plain) {
+        if !*has_compressed && put.is_some_and(|put| put.value.form() != ValueForm::Plain) {
+            *has_compressed = true;
             engine.insert(keys::HAS_COMPRESSED_KEY, &[])?;
         }
         Ok(())

@@ -67,7 +67,7 @@ pub(crate) struct RestoreArgs {
     mark_compacted: bool,
     /// Whether to compress long values. By default, only if they would otherwise take more than half
     /// the quota of the member that took the snapshot
-    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true", value_parser = urd_base::values::boolean)]
     compress_values: Option<bool>,
     /// Ignored; accepted for compatibility with etcdutl
     #[arg(long, value_name = "BYTES")]

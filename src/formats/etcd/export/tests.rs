@@ -13,6 +13,7 @@ use urd_proto::etcdserverpb::{
 };
 use urd_store::Store;
 use urd_store::command::{Batch, BatchBuilder, Command};
+use urd_store::fingerprint::DataFingerprint;
 use urd_store::load::ImportedValues;
 use urd_store::load::Orphans;
 
@@ -271,14 +272,17 @@ fn restored(store: &mut Store, bump: u64) -> Store {
 fn a_restore_compresses_only_what_would_take_half_the_quota() {
     let mut feed = Feed::new();
     let value: String = (0..20_000).map(|number| format!("{{\"port\":{number}}}")).collect();
-    feed.put(b"a", value.as_bytes(), 0);
+    feed.put(b"a", &value.as_bytes()[..2000], 0);
+    feed.put(b"b", value.as_bytes(), 0);
     let view = feed.store.publish();
-    let restored_bytes = |plan: ExportPlan| {
+    let mut fingerprints = Vec::new();
+    let mut restored_bytes = |plan: ExportPlan| {
         let mut file = Vec::new();
         plan.write_chunks(|chunk| io::Write::write_all(&mut file, chunk)).unwrap();
         let database = Database::from_bytes(file).expect("a database");
         let values = quota::values_to_fit_source(&database).unwrap();
         let mut store = restore::build(&database, 0, values, |_| Ok(())).expect("a store");
+        fingerprints.push(DataFingerprint::of(&store.publish()).unwrap());
         store.publish().snapshot().bytes_in_use() as usize
     };
     let plan = || ExportPlan::new(view.clone());
@@ -290,6 +294,8 @@ fn a_restore_compresses_only_what_would_take_half_the_quota() {
     for too_large in [plan().with_quota(tight), plan()] {
         assert!(restored_bytes(too_large) < value.len() / 2);
     }
+    fingerprints.dedup();
+    assert_eq!(fingerprints.len(), 1, "members form a cluster only if these are equal");
 }
 
 #[test]
