@@ -71,7 +71,7 @@ impl Compares {
         // A compare that has paused has already seen a key.
         let mut has_keys = self.unvisited_keys.is_some();
         let mut unvisited_keys = self.unvisited_keys.take().unwrap_or_else(|| {
-            Unvisited::ascending(UserKeyBounds::new(&compare.key, &compare.range_end))
+            Unvisited::from(UserKeyBounds::new(&compare.key, &compare.range_end))
         });
         let mut holds = true;
         let walk_progress = walk_newest(reader, &mut unvisited_keys, work, |live, work| {

@@ -16,8 +16,6 @@ use super::walk::UserKeyBounds;
 
 /// The most range counts in the cache. Each paginated list in progress needs one.
 const CACHED_COUNTS_MAX: usize = 512;
-/// The count of a range is not cached if its bounds have more bytes than this.
-const CACHED_BOUNDS_BYTES_MAX: usize = 8 * 1024;
 /// The [work](super::work) of counting one index entry.
 const INDEX_ENTRY_COST_BYTES: usize = 8;
 
@@ -133,11 +131,8 @@ impl Counter {
         let Some(counted_keys) = counted_keys else { return Ok(None) };
         let key_count =
             enclosing.as_ref().map_or(counted_keys, |enclosing| enclosing.key_count - counted_keys);
-        if bounds.from.len() + bounds.to.as_ref().map_or(0, Vec::len) <= CACHED_BOUNDS_BYTES_MAX {
-            let result =
-                RangeCount { bounds: bounds.clone(), as_of_change: *as_of_change, key_count };
-            cache.remember(result, enclosing.as_ref());
-        }
+        let result = RangeCount { bounds: bounds.clone(), as_of_change: *as_of_change, key_count };
+        cache.remember(result, enclosing.as_ref());
         *self = Self::Known(key_count);
         Ok(Some(key_count))
     }

@@ -144,7 +144,7 @@ impl HashScan {
             compacted,
             superseded: None,
             live_key_search: Walk::new(
-                UserKeyBounds::all(),
+                UserKeyBounds::all().into(),
                 ChangeId::last_of(revision),
                 Direction::Ascending,
             ),

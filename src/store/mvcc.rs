@@ -179,7 +179,7 @@ impl<'a> KeyWriter<'a> {
         request: &DeleteRangeRequest,
         work: &mut usize,
     ) -> Poll<Checked<()>> {
-        let mut bounds = Unvisited::ascending(UserKeyBounds::new(&request.key, &request.range_end));
+        let mut bounds = Unvisited::from(UserKeyBounds::new(&request.key, &request.range_end));
         spend(work, work::OPERATION_COST);
         self.delete_in_batches(work, |engine, keys_to_delete, work| {
             walk_newest(engine, &mut bounds, work, |live, work| {

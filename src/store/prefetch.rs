@@ -232,7 +232,7 @@ impl Prefetch<'_> {
         // Keys beyond the budget are read when the request is applied.
         _ = walk_newest(
             reader,
-            &mut Unvisited::ascending(UserKeyBounds::new(key, range_end)),
+            &mut Unvisited::from(UserKeyBounds::new(key, range_end)),
             &mut self.budget_bytes,
             |live, budget_bytes| {
                 spend(budget_bytes, LOOKUP_COST_BYTES + needed_parts.read_value(&live)?.len());

@@ -26,7 +26,7 @@ use super::failure::RequestFailure;
 use super::record::LiveKeyValue;
 use super::sorted::Sorted;
 use super::view::View;
-use super::walk::{Direction, UserKeyBounds, Walk, WalkProgress};
+use super::walk::{Direction, Unvisited, UserKeyBounds, Walk, WalkProgress};
 
 /// Accepts the key-values of a range.
 pub(super) trait RangeSink {
@@ -135,12 +135,15 @@ impl Scan {
         let limit = u64::try_from(request.limit).ok().filter(|&limit| limit > 0);
         let reader = view.snapshot();
         // `count` includes keys beyond the limit. If the scan may stop before them, the engine
-        // counts: at once for the newest revision, in steps for a past one.
+        // counts: at once for the newest revision, in steps for a past one. Those steps would hold
+        // a long bound, so the walk counts then.
         let counter = if !may_stop_early(request) {
             Counter::Visited(0)
         } else if until == ChangeId::last_of(view.revision()) {
             let (from, to) = bounds.range();
             Counter::Known(reader.count(from, to)?)
+        } else if bounds.has_long_key() {
+            Counter::Visited(0)
         } else {
             Counter::at_past_revision(view.range_count_cache(), &bounds, until)
         };
@@ -153,7 +156,7 @@ impl Scan {
             (SortTarget::Key, SortOrder::Descend) => Direction::Descending,
             _ => Direction::Ascending,
         };
-        let mut walk = Walk::new(bounds, until, direction);
+        let mut walk = Walk::new(Unvisited::at(bounds, reader, until)?, until, direction);
         // A sort reads the values for the response later.
         walk.prefetches_values =
             if needs_sort { target == SortTarget::Value } else { !request.keys_only };
@@ -226,12 +229,11 @@ impl Scan {
         Ok(Some(ScanEnd { more: sorted.has_dropped_keys(), count }))
     }
 
-    /// Estimated memory of the range's bounds, and of the keys and values that a sort keeps.
+    /// Estimated memory of the keys and values that a sorted range keeps.
     pub(super) fn held_bytes(&self) -> usize {
         match &self.order {
-            // Measuring and counting copy the bounds.
-            Order::ByKey => 3 * self.walk.held_bytes(),
-            Order::Sorted(sorted) => self.walk.held_bytes() + sorted.held_bytes(),
+            Order::ByKey => 0,
+            Order::Sorted(sorted) => sorted.held_bytes(),
         }
     }
 

@@ -46,6 +46,15 @@ impl UserKeyBounds {
         Self::new(&[], &[0])
     }
 
+    fn none() -> Self {
+        Self { from: Vec::new(), to: Some(Vec::new()), is_one_key: false }
+    }
+
+    /// Whether a bound is too long for a paused read to hold.
+    pub(super) fn has_long_key(&self) -> bool {
+        self.from.len().max(self.to.as_ref().map_or(0, Vec::len)) > COPIED_KEY_BYTES_MAX
+    }
+
     /// The key range's start and its exclusive end, `None` if unbounded. Must not be called if
     /// `is_one_key`.
     pub(super) fn range(&self) -> (&[u8], Option<&[u8]>) {
@@ -54,17 +63,16 @@ impl UserKeyBounds {
     }
 }
 
-/// The keys that a walk has yet to visit. Many walks may be paused at once, so a long key at which
-/// one continues stays in the history.
+/// The keys that a walk has yet to visit, with the fields of [`UserKeyBounds`].
 #[derive(Clone, Debug)]
 pub(super) struct Unvisited {
-    bounds: UserKeyBounds,
-    direction: Direction,
-    /// The put whose key replaces the bound at which the walk begins.
-    long_key: Option<ChangeId>,
+    from: Position,
+    to: Option<Position>,
+    is_one_key: bool,
 }
 
-/// The key at which a walk continues.
+/// A bound of a walk. Many walks may be paused at once, so a long key stays in the history.
+#[derive(Clone, Debug)]
 enum Position {
     Copied(Vec<u8>),
     KeyOf(ChangeId),
@@ -78,31 +86,55 @@ impl Position {
         }
         live_version.map(Self::KeyOf)
     }
+
+    /// Replaces a long bound by the next live key, which selects the same keys. `None` if no key
+    /// follows.
+    fn of_bound(key: Vec<u8>, reader: &EngineReader, until: ChangeId) -> Checked<Option<Self>> {
+        if key.len() <= COPIED_KEY_BYTES_MAX {
+            return Ok(Some(Self::Copied(key)));
+        }
+        Ok(reader.keys_from(&key, until)?.next_live(None)?.map(|next| Self::KeyOf(next.id)))
+    }
+
+    #[inline]
+    fn key<'a>(&'a self, reader: &'a EngineReader) -> Checked<&'a [u8]> {
+        match self {
+            Self::Copied(key) => Ok(key),
+            Self::KeyOf(put) => Ok(LoadedKeyValue::read_existing(reader, *put)?.key),
+        }
+    }
+}
+
+impl From<UserKeyBounds> for Unvisited {
+    fn from(UserKeyBounds { from, to, is_one_key }: UserKeyBounds) -> Self {
+        Self { from: Position::Copied(from), to: to.map(Position::Copied), is_one_key }
+    }
 }
 
 impl Unvisited {
-    pub(super) fn ascending(bounds: UserKeyBounds) -> Self {
-        Self { bounds, direction: Direction::Ascending, long_key: None }
+    /// The keys in `bounds` after the change `until`, without a copy of a long bound.
+    #[inline]
+    pub(super) fn at(
+        bounds: UserKeyBounds,
+        reader: &EngineReader,
+        until: ChangeId,
+    ) -> Checked<Self> {
+        if !bounds.has_long_key() {
+            return Ok(bounds.into());
+        }
+        let UserKeyBounds { from, to, is_one_key } = bounds;
+        let from = if is_one_key {
+            find_at(reader, &from, until)?.map(|live| Position::KeyOf(live.id))
+        } else {
+            Position::of_bound(from, reader, until)?
+        };
+        let Some(from) = from else { return Ok(UserKeyBounds::none().into()) };
+        let to = to.map_or(Ok(None), |to| Position::of_bound(to, reader, until))?;
+        Ok(Self { from, to, is_one_key })
     }
 
     fn range<'a>(&'a self, reader: &'a EngineReader) -> Checked<(&'a [u8], Option<&'a [u8]>)> {
-        let (from, to) = self.bounds.range();
-        let Some(put) = self.long_key else { return Ok((from, to)) };
-        let key = LoadedKeyValue::read_existing(reader, put)?.key;
-        Ok(match self.direction {
-            Direction::Ascending => (key, to),
-            Direction::Descending => (from, Some(key)),
-        })
-    }
-
-    /// Makes `position` the start of an ascending walk, or the exclusive end of a descending one.
-    fn shrink_to(&mut self, position: Position) {
-        self.long_key = None;
-        match (position, self.direction) {
-            (Position::Copied(key), Direction::Ascending) => self.bounds.from = key,
-            (Position::Copied(key), Direction::Descending) => self.bounds.to = Some(key),
-            (Position::KeyOf(put), _) => self.long_key = Some(put),
-        }
+        Ok((self.from.key(reader)?, self.to.as_ref().map(|to| to.key(reader)).transpose()?))
     }
 }
 
@@ -116,6 +148,7 @@ pub(super) enum WalkProgress {
 pub(super) struct Walk {
     /// The walk sees the keys as they were right after this change; later changes are invisible.
     until: ChangeId,
+    direction: Direction,
     unvisited: Unvisited,
     /// Whether the walk's callback reads the keys' values. This flag only affects prefetching.
     pub(super) prefetches_values: bool,
@@ -123,15 +156,8 @@ pub(super) struct Walk {
 
 impl Walk {
     /// A walk of the keys as they were after a change, which may be in the middle of a transaction.
-    pub(super) fn new(bounds: UserKeyBounds, until: ChangeId, direction: Direction) -> Self {
-        let unvisited = Unvisited { bounds, direction, long_key: None };
-        Self { until, unvisited, prefetches_values: false }
-    }
-
-    /// The memory of the bounds, which are as long as a request makes them.
-    pub(super) fn held_bytes(&self) -> usize {
-        let UserKeyBounds { from, to, .. } = &self.unvisited.bounds;
-        from.len() + to.as_ref().map_or(0, Vec::len)
+    pub(super) fn new(unvisited: Unvisited, until: ChangeId, direction: Direction) -> Self {
+        Self { until, direction, unvisited, prefetches_values: false }
     }
 
     /// Visits keys until none is left, `visit` breaks, or `budget` is spent. Each key costs the
@@ -144,10 +170,10 @@ impl Walk {
         budget: &mut usize,
         mut visit: impl FnMut(LiveKeyValue<'_>) -> Checked<ControlFlow<(), usize>>,
     ) -> Checked<WalkProgress> {
-        if !self.unvisited.bounds.is_one_key {
+        if !self.unvisited.is_one_key {
             return self.run_range(reader, budget, visit);
         }
-        let flow = find_at(reader, &self.unvisited.bounds.from, self.until)?
+        let flow = find_at(reader, self.unvisited.from.key(reader)?, self.until)?
             .map(&mut visit)
             .transpose()?;
         spend(budget, flow.and_then(ControlFlow::continue_value).unwrap_or(0));
@@ -161,7 +187,7 @@ impl Walk {
         mut visit: impl FnMut(LiveKeyValue<'_>) -> Checked<ControlFlow<(), usize>>,
     ) -> Checked<WalkProgress> {
         let (from, to) = self.unvisited.range(reader)?;
-        let direction = self.unvisited.direction;
+        let direction = self.direction;
         let (mut keys, limit) = match direction {
             Direction::Ascending => (reader.keys_from(from, self.until)?, to),
             Direction::Descending => (reader.keys_before(to, self.until)?, Some(from)),
@@ -210,7 +236,11 @@ impl Walk {
                 spend(budget, cost_bytes.saturating_add(KEY_COST_BYTES));
             }
         };
-        self.unvisited.shrink_to(position);
+        // Shrink the range to the keys that are left for the next call. Its end is exclusive.
+        match direction {
+            Direction::Ascending => self.unvisited.from = position,
+            Direction::Descending => self.unvisited.to = Some(position),
+        }
         Ok(WalkProgress::More)
     }
 }
@@ -224,8 +254,8 @@ pub(super) fn walk_newest<'a>(
     work: &mut usize,
     mut visit: impl FnMut(LiveKeyValue<'a>, &mut usize) -> Checked<ControlFlow<()>>,
 ) -> Poll<Checked<()>> {
-    if unvisited.bounds.is_one_key {
-        if let Some(live) = find_newest(reader, &unvisited.bounds.from)? {
+    if unvisited.is_one_key {
+        if let Some(live) = find_newest(reader, unvisited.from.key(reader)?)? {
             // No key follows, so a break changes nothing.
             _ = visit(live, work)?;
         }
@@ -240,7 +270,7 @@ pub(super) fn walk_newest<'a>(
             && *work == 0
             && let Some(position) = Position::at(live.key, Some(live.id))
         {
-            unvisited.shrink_to(position);
+            unvisited.from = position;
             return Poll::Pending;
         }
         is_first = false;

@@ -70,7 +70,7 @@ fn a_range_may_go_on_in_parts_after_any_slice() {
 }
 
 #[test]
-fn a_paused_range_holds_no_long_key() {
+fn long_keys_and_bounds_select_the_same_keys_in_slices() {
     const KEY_BYTES: usize = 5000;
     let key = |nth: usize| format!("key{nth:02}{}", "-".repeat(KEY_BYTES * (nth % 5).min(1)));
     let mut feed = Feed::new();
@@ -82,14 +82,25 @@ fn a_paused_range_holds_no_long_key() {
     }
     let view = feed.view();
     let rng = &mut fastrand::Rng::with_seed(1);
+    let long = |prefix: &str| format!("{prefix}{}", "+".repeat(KEY_BYTES));
+    let bounds = [long("a"), "key".into(), key(3), key(7), long("key12"), key(31), long("z")];
     for (sort_order, revision) in [(0, 0), (2, 0), (0, 20), (2, 20)] {
-        let request = RangeRequest { sort_order, revision, ..range("key", "\0") };
-        let expected = view.range(&request).unwrap();
-        assert_eq!(range_in_slices(&view, &request, 0), expected, "{request:?}");
-        assert_eq!(range_in_parts(&view, &request, 100, rng), expected, "{request:?}");
-        let mut scan = RangeScan::new(view.clone(), &request).unwrap().expect("readable");
-        while scan.step(0, &mut BytesMut::new()).unwrap() == RangeStep::More {
-            assert!(scan.held_bytes() < KEY_BYTES, "{request:?}");
+        let whole = RangeRequest { sort_order, revision, ..range("key", "\0") };
+        let all = view.range(&whole).unwrap().expect("readable").kvs;
+        let ends = || bounds.iter().map(String::as_str).chain(["", "\0"]);
+        for (from, to) in bounds.iter().flat_map(|from| ends().map(move |to| (from, to))) {
+            let is_within = |key: &[u8]| match to {
+                "" => key == from.as_bytes(),
+                _ => key >= from.as_bytes() && (to == "\0" || key < to.as_bytes()),
+            };
+            let within = all.iter().filter(|kv| is_within(&kv.key));
+            let expected = (within.clone().count() as i64, within.take(9).cloned().collect());
+            let request = RangeRequest { sort_order, revision, limit: 9, ..range(from, to) };
+            let sliced = range_in_slices(&view, &request, 0);
+            for response in [sliced, range_in_parts(&view, &request, 100, rng)] {
+                let response = response.expect("readable");
+                assert!((response.count, response.kvs) == expected, "{from:.9} to {to:.9}");
+            }
         }
     }
     let all = Command::DeleteRange(delete("key", "\0"));

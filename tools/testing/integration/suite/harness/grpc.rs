@@ -142,7 +142,7 @@ impl Client {
     }
 
     /// A call with a stream of responses.
-    async fn responses<Q, A>(
+    pub(crate) async fn responses<Q, A>(
         &mut self,
         path: &'static str,
         request: Q,

@@ -4,6 +4,7 @@ use std::io::Write;
 use std::net::TcpStream;
 
 use tokio::task::JoinSet;
+use tonic::Streaming;
 use urd_proto::etcdserverpb as pb;
 use urd_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 
@@ -105,6 +106,30 @@ fn unread_v2_values_wait_for_memory() {
         put_long_value(&server.endpoint());
         exhaust_memory(&server, target);
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn unread_streams_hold_no_long_bound() {
+    if only_urd(REASON) {
+        return;
+    }
+    let server = start();
+    let mut client = Client::connect(&server.endpoint()).await;
+    let value = incompressible(10_000);
+    for nth in 0..400 {
+        client.put(put_request(&format!("key/{nth:03}"), &value)).await.expect("a put");
+    }
+    let request =
+        pb::RangeRequest { range_end: vec![b'z'; 1 << 20].into(), ..prefix_request("key/") };
+    let mut unread = Vec::new();
+    for _ in 0..150 {
+        let mut client = Client::connect(&server.endpoint()).await;
+        let call = client.responses("/etcdserverpb.KV/RangeStream", request.clone());
+        let stream: Streaming<pb::RangeStreamResponse> = call.await.expect("a stream");
+        unread.push((client, stream));
+    }
+    let used = process::anonymous_bytes(server.pid());
+    assert!(used < LIMIT, "{:.0} MiB", process::mib(used));
 }
 
 /// Those that wait hold three quarters of the budget, and the one that goes on needs more than the rest.
