@@ -16,6 +16,9 @@ use super::walk::UserKeyBounds;
 
 /// The most range counts in the cache. Each paginated list in progress needs one.
 const CACHED_COUNTS_MAX: usize = 512;
+/// An unfinished count and the cache copy the bounds of a range. If they have more bytes than this,
+/// the scan counts the keys by visiting them.
+const COPIED_BOUNDS_BYTES_MAX: usize = 8 * 1024;
 /// The [work](super::work) of counting one index entry.
 const INDEX_ENTRY_COST_BYTES: usize = 8;
 
@@ -86,6 +89,9 @@ impl Counter {
         bounds: &UserKeyBounds,
         as_of_change: ChangeId,
     ) -> Self {
+        if bounds.from.len() + bounds.to.as_ref().map_or(0, Vec::len) > COPIED_BOUNDS_BYTES_MAX {
+            return Self::Visited(0);
+        }
         let enclosing = cache.find(bounds, as_of_change);
         RarePath::CountFromCache.mark_test_coverage_if(enclosing.is_some());
         Self::Past(Box::new(PastCount {

@@ -135,15 +135,12 @@ impl Scan {
         let limit = u64::try_from(request.limit).ok().filter(|&limit| limit > 0);
         let reader = view.snapshot();
         // `count` includes keys beyond the limit. If the scan may stop before them, the engine
-        // counts: at once for the newest revision, in steps for a past one. Those steps would hold
-        // a long bound, so the walk counts then.
+        // counts: at once for the newest revision, in steps for a past one.
         let counter = if !may_stop_early(request) {
             Counter::Visited(0)
         } else if until == ChangeId::last_of(view.revision()) {
             let (from, to) = bounds.range();
             Counter::Known(reader.count(from, to)?)
-        } else if bounds.has_long_key() {
-            Counter::Visited(0)
         } else {
             Counter::at_past_revision(view.range_count_cache(), &bounds, until)
         };

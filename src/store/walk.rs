@@ -51,7 +51,7 @@ impl UserKeyBounds {
     }
 
     /// Whether a bound is too long for a paused read to hold.
-    pub(super) fn has_long_key(&self) -> bool {
+    fn has_long_key(&self) -> bool {
         self.from.len().max(self.to.as_ref().map_or(0, Vec::len)) > COPIED_KEY_BYTES_MAX
     }
 
