@@ -49,10 +49,15 @@ pub fn table(etcd: &str, page: &str) -> io::Result<String> {
         )?);
     }
     let operations = named("operations")?;
-    let costs = ratios(&operations, RATIO_HEADINGS[0], |row| !row.contains("MB written"));
-    if let Some((name, _)) = costs.max_by(|one, other| one.1.total_cmp(&other.1)) {
-        let label = format!("at worst: CPU time of {}", name.replace("**", ""));
-        table.row(row(label, &operations, name, [etcd, "Urd"])?);
+    let costs = RATIO_HEADINGS.into_iter().zip(["", ", 10 times"]).flat_map(|(heading, size)| {
+        ratios(&operations, heading, |row| !row.contains("MB written"))
+            .map(move |(name, ratio)| (ratio, name, size))
+    });
+    if let Some((_, name, size)) = costs.max_by(|one, other| one.0.total_cmp(&other.0)) {
+        let larger = if size.is_empty() { "" } else { ", at ten times that size" };
+        let label = format!("at worst: CPU time of {}{larger}", name.replace("**", ""));
+        let columns = [&format!("{etcd}{size}")[..], &format!("Urd{size}")];
+        table.row(row(label, &operations, name, columns)?);
     }
 
     let label = "after a crash: writes stop when the leader of three members is killed, ms";
