@@ -204,7 +204,7 @@ fn from_snapshot(
     }
     snapshot::verify(database).map_err(file_error)?;
     let revision_bump = 0;
-    let values = etcd::quota::values_to_fit(database, quota_bytes);
+    let values = etcd::quota::values_to_fit(database, quota_bytes, member.free_bytes());
     let mut store = member.build(|checkpoint_if_full| {
         etcd::restore::build(database, revision_bump, values, checkpoint_if_full)
             .map_err(file_error)

@@ -19,25 +19,32 @@ pub(super) fn entries(quota_bytes: i64) -> Vec<(Vec<u8>, Vec<u8>)> {
 }
 
 /// How to restore the values of `database` for a member with the quota of the one that took it.
-pub fn values_to_fit_source(database: &Database) -> Result<ImportedValues, EtcdFileError> {
+pub fn values_to_fit_source(
+    database: &Database,
+    free_disk_bytes: u64,
+) -> Result<ImportedValues, EtcdFileError> {
     Ok(match database.get(URD_QUOTA, BYTES)?.and_then(buckets::number) {
-        Some(bytes) => values_to_fit(database, bytes.cast_signed()),
+        Some(bytes) => values_to_fit(database, bytes.cast_signed(), free_disk_bytes),
         // Urd has written it, and may have had any quota.
         None if database.bucket(URD.as_bytes())?.is_some() => ImportedValues::Compressed,
-        None => values_to_fit(database, QUOTA_BYTES_DEFAULT),
+        None => values_to_fit(database, QUOTA_BYTES_DEFAULT, free_disk_bytes),
     })
 }
 
-/// The values stay plain if they leave half of the quota free.
-pub fn values_to_fit(database: &Database, quota_bytes: i64) -> ImportedValues {
-    if database.database_bytes() <= effective(quota_bytes) / 2 {
+/// The values stay plain if they take at most half of the quota, and of the disk's free space.
+pub fn values_to_fit(
+    database: &Database,
+    quota_bytes: i64,
+    free_disk_bytes: u64,
+) -> ImportedValues {
+    if database.database_bytes() <= effective(quota_bytes).min(free_disk_bytes) / 2 {
         ImportedValues::Plain
     } else {
         ImportedValues::Compressed
     }
 }
 
-/// Without a quota, the disk is the limit, and its size is unknown.
+/// No quota counts as the default one.
 fn effective(quota_bytes: i64) -> u64 {
     (if quota_bytes > 0 { quota_bytes } else { QUOTA_BYTES_DEFAULT }).cast_unsigned()
 }

@@ -66,7 +66,7 @@ pub(crate) struct RestoreArgs {
     #[arg(long)]
     mark_compacted: bool,
     /// Whether to compress long values. By default, only if they would otherwise take more than half
-    /// the quota of the member that took the snapshot
+    /// the quota of the member that took the snapshot, or half the free disk space
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true", value_parser = urd_base::values::boolean)]
     compress_values: Option<bool>,
     /// Ignored; accepted for compatibility with etcdutl
@@ -167,7 +167,8 @@ fn restore_backup(args: &RestoreArgs, out: &mut impl Write) -> Result<(), Failur
             let values = match args.compress_values {
                 Some(true) => ImportedValues::Compressed,
                 Some(false) => ImportedValues::Plain,
-                None => quota::values_to_fit_source(&database).map_err(to_failure)?,
+                None => quota::values_to_fit_source(&database, member.free_bytes())
+                    .map_err(to_failure)?,
             };
             restore::build_with_progress(&database, args.bump_revision, values, &tracker, write)
                 .map_err(to_failure)

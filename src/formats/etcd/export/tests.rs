@@ -269,18 +269,18 @@ fn restored(store: &mut Store, bump: u64) -> Store {
 }
 
 #[test]
-fn a_restore_compresses_only_what_would_take_half_the_quota() {
+fn a_restore_compresses_only_what_would_take_half_the_quota_or_the_disk() {
     let mut feed = Feed::new();
     let value: String = (0..20_000).map(|number| format!("{{\"port\":{number}}}")).collect();
     feed.put(b"a", &value.as_bytes()[..2000], 0);
     feed.put(b"b", value.as_bytes(), 0);
     let view = feed.store.publish();
     let mut fingerprints = Vec::new();
-    let mut restored_bytes = |plan: ExportPlan| {
+    let mut restored_bytes = |plan: ExportPlan, free_disk_bytes| {
         let mut file = Vec::new();
         plan.write_chunks(|chunk| io::Write::write_all(&mut file, chunk)).unwrap();
         let database = Database::from_bytes(file).expect("a database");
-        let values = quota::values_to_fit_source(&database).unwrap();
+        let values = quota::values_to_fit_source(&database, free_disk_bytes).unwrap();
         let mut store = restore::build(&database, 0, values, |_| Ok(())).expect("a store");
         fingerprints.push(DataFingerprint::of(&store.publish()).unwrap());
         store.publish().snapshot().bytes_in_use() as usize
@@ -288,12 +288,13 @@ fn a_restore_compresses_only_what_would_take_half_the_quota() {
     let plan = || ExportPlan::new(view.clone());
     let (ample, tight) = (4 * value.len() as i64, 2 * value.len() as i64);
     for fitting in [plan().with_quota(ample), plan().with_quota(-1), plan().without_own_buckets()] {
-        assert!(restored_bytes(fitting) > value.len());
+        assert!(restored_bytes(fitting, u64::MAX) > value.len());
     }
     // Earlier releases recorded no quota.
     for too_large in [plan().with_quota(tight), plan()] {
-        assert!(restored_bytes(too_large) < value.len() / 2);
+        assert!(restored_bytes(too_large, u64::MAX) < value.len() / 2);
     }
+    assert!(restored_bytes(plan().with_quota(ample), tight as u64) < value.len() / 2);
     fingerprints.dedup();
     assert_eq!(fingerprints.len(), 1, "members form a cluster only if these are equal");
 }
