@@ -20,6 +20,8 @@ const RATE_MIN_PER_LOGGED_BYTE: f64 = 4.0;
 const GROWTH: f64 = 1.02;
 /// Somebody waits for a copy, and the cluster may lack redundancy meanwhile.
 const GROWTH_WHILE_COPYING: f64 = 1.06;
+/// Like TCP's slow start. Without it, a short copy would be over before it reaches the disk's speed.
+const GROWTH_WHILE_STARTING: f64 = 1.2;
 const BACKOFF: f64 = 0.7;
 /// A log write may always queue behind one piece of background I/O, at any rate.
 const TOLERATED_DELAY: Duration = Duration::from_millis(5);
@@ -77,6 +79,9 @@ pub(super) struct IoBudget {
     /// The length of the turns that no completed window has covered. Scrubs do not count.
     used_time: Duration,
     has_copied: bool,
+    copying_until: Instant,
+    /// The rate has not dropped since the current copy began.
+    is_copy_starting: bool,
     was_last_window_slow: bool,
     /// The current window has I/O that was not paced at the current rate, and so proves nothing.
     skips_window: bool,
@@ -93,6 +98,8 @@ impl IoBudget {
             next_turn: now,
             used_time: Duration::ZERO,
             has_copied: false,
+            copying_until: now,
+            is_copy_starting: true,
             was_last_window_slow: false,
             skips_window: false,
         }
@@ -141,8 +148,13 @@ impl IoBudget {
         } else if is_slow {
             self.probed_rate *= BACKOFF;
             self.skips_window = true;
+            self.is_copy_starting = false;
         } else if is_used {
-            self.probed_rate *= if has_copied { GROWTH_WHILE_COPYING } else { GROWTH };
+            self.probed_rate *= match (has_copied, self.is_copy_starting) {
+                (true, true) => GROWTH_WHILE_STARTING,
+                (true, false) => GROWTH_WHILE_COPYING,
+                (false, _) => GROWTH,
+            };
         }
     }
 
@@ -167,7 +179,11 @@ impl IoBudget {
             return wait + 2 * turn_at(self.probed_rate);
         }
         self.used_time += turn_at(self.rate());
-        self.has_copied |= class == IoClass::Copy;
+        if class == IoClass::Copy {
+            self.has_copied = true;
+            self.is_copy_starting |= now > self.copying_until;
+            self.copying_until = self.next_turn + IDLE_AFTER;
+        }
         wait
     }
 }

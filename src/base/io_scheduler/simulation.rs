@@ -56,7 +56,11 @@ impl Site {
     }
 
     fn run(&mut self, jobs: &[IoClass]) -> Outcome {
-        let end = self.now + Duration::from_secs(SECONDS);
+        self.run_for(SECONDS, jobs)
+    }
+
+    fn run_for(&mut self, seconds: u64, jobs: &[IoClass]) -> Outcome {
+        let end = self.now + Duration::from_secs(seconds);
         let mut window = LogWindow::new(self.now);
         let mut log_write = (self.now..self.now, 0);
         let mut latencies = Vec::new();
@@ -67,7 +71,7 @@ impl Site {
             self.now = next_steps.iter().map(|it| it.0).fold(log_write.0.end, Instant::min);
             if let Some(job) = next_steps.iter().position(|it| it.0 == self.now) {
                 next_steps[job] = if next_steps[job].1 {
-                    rates[job] += (PIECE_BYTES / SECONDS) as f64;
+                    rates[job] += (PIECE_BYTES / seconds) as f64;
                     (self.write(PIECE_BYTES), false)
                 } else {
                     (self.now + self.budget.reserve(self.now, jobs[job], PIECE_BYTES), true)
@@ -147,6 +151,16 @@ fn a_copy_gets_most_of_a_disk_with_stray_delays() {
         site.stalls_every = 1000;
         let share = site.run(&[IoClass::Copy]).rates[0] / (site.throughput - LOG_RATE);
         assert!(share > 0.7, "seed {seed}: {share}");
+    }
+}
+
+#[test]
+fn a_copy_of_a_gigabyte_takes_three_seconds_on_a_fast_disk() {
+    for seed in 0..SEEDS {
+        let mut site = Site::new(seed);
+        site.throughput = 1e9;
+        let rate = site.run_for(3, &[IoClass::Copy]).rates[0];
+        assert!(3.0 * rate > 1e9, "seed {seed}: {rate}");
     }
 }
 
