@@ -319,7 +319,7 @@ impl EngineReader {
     }
 
     /// Prefetches the Bloom filters of the key index from the disk, without waiting. They are about
-    /// a thirtieth of the index.
+    /// a twentieth of the index.
     pub fn request_filters(&self) {
         for run in &self.keys.runs {
             run.request_filter();

@@ -2,8 +2,9 @@
 //! look-up has one cache miss.
 
 pub(super) const BLOCK_BYTES: usize = 32;
-/// Filter bits for each key. At this size, one look-up in 200 of a missing key passes the filter.
-const BITS_PER_KEY: u64 = 12;
+/// Filter bits for each key. At this size, one look-up in 700 of a missing key passes the filter. A
+/// look-up tests a dozen filters, and no prefetch hides the cache misses that follow a false match.
+const BITS_PER_KEY: u64 = 16;
 /// Odd multipliers that derive a bit position from a key's hash, one for each word of a Bloom
 /// filter block.
 const MULTIPLIERS: [u32; 8] = [
@@ -78,7 +79,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_filter_passes_all_its_keys_and_under_one_percent_of_the_others() {
+    fn a_filter_passes_all_its_keys_and_few_of_the_others() {
         let hash = |number: u64| KeyHash::of(&number.to_le_bytes());
         let keys = 10_000;
         let mut filter = vec![0; bytes_for(keys)];
@@ -90,6 +91,6 @@ mod tests {
         };
         assert!((0..keys).map(hash).all(passes));
         let false_positives = (keys..2 * keys).filter(|number| passes(hash(*number))).count();
-        assert!(false_positives < 100, "{false_positives}");
+        assert!(false_positives < 25, "{false_positives}");
     }
 }
