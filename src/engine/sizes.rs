@@ -46,7 +46,8 @@ pub struct EngineSizes {
     /// Steps of writing a file between two checks whether its job was canceled. A step reads about
     /// 64 KiB at most. At least 1.
     pub steps_per_cancel_check: usize,
-    /// Bytes of changes in memory at which a bulk load, such as a salvage, writes a checkpoint. At
+    /// Bytes of changes in memory at which a bulk load, such as a salvage, writes a checkpoint. Each
+    /// page of that memory costs a page fault once, and the files should be too large to be joined. At
     /// least 1.
     pub load_bytes: u64,
 }
@@ -65,7 +66,7 @@ impl EngineSizes {
         // file is read.
         write_bytes: 2 << 20,
         steps_per_cancel_check: 512,
-        load_bytes: 96 << 20,
+        load_bytes: 24 << 20,
     };
 
     /// Sizes for tests, which some hundred changes exceed.

@@ -127,6 +127,11 @@ enum TreeCommand {
     Dump(tree_dump::Args),
 }
 
+/// A restore frees and refills its buffers many times. The C library would return them to the kernel
+/// each time.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 fn main() -> ExitCode {
     let cli = parse_command_line();
     let mut out = BufWriter::new(io::stdout().lock());
