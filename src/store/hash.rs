@@ -23,7 +23,6 @@ use std::sync::Arc;
 use crc32c::{crc32c, crc32c_append};
 use urd_base::error::Rejected;
 use urd_base::ids::Revision;
-use urd_base::version::Feature;
 use urd_engine::{ChangeId, Checked, HistoryChange, ReplacedVersions};
 
 use super::hashed_blocks::{CompactedBlocks, HashedBlocks};
@@ -194,11 +193,8 @@ impl HashScan {
             // hashes no compacted version.
             return Ok(Some(compacted));
         }
-        // etcd's compaction keeps the tombstones of its own revision, so its set is never empty. Members
-        // compare these hashes, and earlier releases lack this rule.
-        if self.compacted_blocks.is_some()
-            && self.view.members().version().has(Feature::ValueChecksums)
-        {
+        // etcd's compaction keeps the tombstones of its own revision, so its set is never empty.
+        if self.compacted_blocks.is_some() {
             return Ok(Some(self.revision));
         }
         let mut reference = compacted;

@@ -71,8 +71,8 @@ fn a_small_compaction_reads_little() {
 }
 
 #[test]
-fn tombstones_count_as_kept_revisions_as_in_etcd() {
-    let mut feed = Feed::upgraded();
+fn tombstones_count_as_kept_revisions_as_in_etcd_at_any_cluster_version() {
+    let mut feed = Feed::new();
     for key in ["a", "b"] {
         ok(feed.apply(&Command::Put(put(key, "1"))));
     }
