@@ -15,6 +15,10 @@ use super::read_only::Directory;
 use super::{Disk, File, make_directory};
 use crate::format;
 
+/// A longer write makes the page cache take a huge page. A virtual machine may have returned its free
+/// ones to the host, and filling them again takes five times the CPU time.
+const WRITE_BYTES_MAX: usize = 256 << 10;
+
 /// A directory on a real file system.
 #[derive(Clone, Debug)]
 pub struct PlainDisk {
@@ -95,10 +99,16 @@ impl File for PlainFile {
     /// Never syncs on the way.
     async fn write_pieces(
         &self,
-        mut pieces: impl Iterator<Item = (u64, Vec<u8>)> + Send + 'static,
+        pieces: impl Iterator<Item = (u64, Vec<u8>)> + Send + 'static,
         _bytes_per_sync: usize,
     ) -> io::Result<()> {
-        pieces.try_for_each(|(offset, bytes)| self.0.write_all_at(&bytes, offset))
+        for (offset, bytes) in pieces {
+            let offsets = (offset..).step_by(WRITE_BYTES_MAX);
+            for (part, offset) in bytes.chunks(WRITE_BYTES_MAX).zip(offsets) {
+                self.0.write_all_at(part, offset)?;
+            }
+        }
+        Ok(())
     }
 
     async fn sync(&self) -> io::Result<()> {
