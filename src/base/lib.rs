@@ -7,7 +7,8 @@
 //! - [`url`], [`values`], [`go`], [`rfc3339`], [`size`]: text as etcd and Go parse and print it
 //! - [`numbers`]: little-endian numbers and varints
 //! - [`source`], [`credentials`], [`tls`], [`pem`]: client and TLS settings, and the system's CAs
-//! - [`takeover`]: the keys that coordinate a switch between etcd and Urd
+//! - [`takeover`], [`etcd_release`]: the keys that coordinate a switch between etcd and Urd, and how
+//!   etcd's releases differ
 //! - [`command_line`], [`manual`], [`output`]: cobra-style command lines, manual pages, and output
 //!   to a pipe that may close
 //! - [`files`], [`ownership`]: blocking file operations, and hints for "permission denied"
@@ -35,6 +36,7 @@ pub mod credentials;
 pub mod diagnosis;
 pub mod durations;
 pub mod error;
+pub mod etcd_release;
 pub mod files;
 pub mod go;
 pub mod history;

@@ -39,6 +39,8 @@
 //!     responses on the connection of their request. For migrations: the owner of a switch, and
 //!     the mark of a source that has diverged.
 //! 14. Compressed values that have a checksum of their contents, and those compressed with LZ4.
+//!     Invalid permissions from etcd grant nothing. For migrations: a new copy that is staged
+//!     beside the old one.
 //!
 //! # How to add a feature
 //!
@@ -142,6 +144,10 @@ pub enum Feature {
     MigrationFences,
     /// The forms of compressed values that begin with a checksum.
     ValueChecksums,
+    /// A permission with an empty key or range, which only etcd can have stored, grants nothing.
+    InvalidPermissions,
+    /// The migration entries that stage and install a new copy, and their records.
+    StagedCopies,
 }
 
 impl Feature {
@@ -170,6 +176,8 @@ impl Feature {
             Self::DirectResponses => Version(13),
             Self::MigrationFences => Version(13),
             Self::ValueChecksums => Version(14),
+            Self::InvalidPermissions => Version(14),
+            Self::StagedCopies => Version(14),
         }
     }
 }

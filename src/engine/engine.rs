@@ -280,6 +280,13 @@ impl Engine {
         self.published.clone()
     }
 
+    /// A copy of the published data for trial changes. It shares this engine's files, so it must
+    /// not run jobs.
+    #[must_use]
+    pub fn scratch_copy(&self) -> Self {
+        Self::from_data(self.published.clone_for_readers(), self.plan.next_file_number)
+    }
+
     pub fn statistics(&self) -> EngineStatistics {
         let Self { data, plan, .. } = self;
         let obsolete_bytes = plan.obsolete_bytes();

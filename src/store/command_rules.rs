@@ -44,7 +44,7 @@ pub enum Growth<'a> {
 
 impl Growth<'_> {
     /// True for any transaction with a put, even if it also deletes.
-    pub(super) fn is_possible(self) -> bool {
+    pub fn is_possible(self) -> bool {
         match self {
             Self::None => false,
             Self::Put(_) | Self::Lease | Self::V2(_) => true,

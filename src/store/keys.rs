@@ -20,6 +20,7 @@
 //! | `migration` | `0B`, part (4) | changes of a revision that is not complete yet |
 //! | `migration` | `0B 00` | the hold on the leases of a finished migration |
 //! | `migration` | `0B 01` | the history of a migration's source |
+//! | `migration` | `0B 02`, number (4) | a staged step of a new copy |
 //! | `downgrade` | `0C` | the target of an enabled downgrade, such as `3.6.0` |
 //! | `compressed` | `0D` | nothing; it exists if there may be [compressed values](super::compressed) |
 //! | `history` | `0E` | the [history](urd_base::history) of the data |
@@ -82,6 +83,7 @@ pub(super) const ROLES_END: &[u8] = &[ROLE + 1];
 pub(super) const MIGRATION_KEY: &[u8] = &[MIGRATION];
 pub(super) const LEASE_HOLD_KEY: &[u8] = &[MIGRATION, 0];
 pub(super) const SOURCE_KEY: &[u8] = &[MIGRATION, 1];
+const STAGED_STEP_PREFIX: &[u8] = &[MIGRATION, 2];
 pub(super) const DOWNGRADE_KEY: &[u8] = &[DOWNGRADE];
 pub(super) const HAS_COMPRESSED_KEY: &[u8] = &[COMPRESSED];
 pub(super) const HISTORY_KEY: &[u8] = &[HISTORY];
@@ -172,6 +174,10 @@ pub(super) fn staged_part(part: u32) -> Vec<u8> {
     [&[MIGRATION][..], &part.to_be_bytes()].concat()
 }
 
+pub(super) fn staged_step(number: u32) -> Vec<u8> {
+    [STAGED_STEP_PREFIX, &number.to_be_bytes()].concat()
+}
+
 pub(super) fn is_v2(key: &[u8]) -> bool {
     matches!(key.first(), Some(&(V2_EXPIRING..=V2_NUMBERS)))
 }
@@ -191,7 +197,10 @@ pub(super) fn is_well_formed(key: &[u8], value: &[u8]) -> bool {
         Some(&VERSION) => key == VERSION_KEY && value.len() == 1,
         // 1 byte is the progress record, and 5 bytes are a staged part.
         Some(&MIGRATION) => {
-            matches!(key.len(), 1 | 5) || key == LEASE_HOLD_KEY || key == SOURCE_KEY
+            matches!(key.len(), 1 | 5)
+                || key == LEASE_HOLD_KEY
+                || key == SOURCE_KEY
+                || key.strip_prefix(STAGED_STEP_PREFIX).is_some_and(|number| number.len() == 4)
         }
         Some(&DOWNGRADE) => key == DOWNGRADE_KEY,
         Some(&COMPRESSED) => key == HAS_COMPRESSED_KEY,

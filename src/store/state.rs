@@ -34,10 +34,13 @@ impl StoreState {
     /// Decodes the tables that the store keeps in memory. Fails if a table is damaged, or was
     /// written by a newer version.
     pub(super) fn open(reader: &EngineReader, meta: StoreMeta) -> Result<Self, StoreFault> {
+        let members = Arc::new(members::open(reader)?);
+        let mut auth = Arc::new(Auth::read(reader)?);
+        auth.follow_version(members.version());
         Ok(Self {
             meta,
-            members: Arc::new(members::open(reader)?),
-            auth: Arc::new(Auth::read(reader)?),
+            members,
+            auth,
             alarms: RaisedAlarms::read(reader)?,
             v2: V2Meta::open(reader)?,
             migration_record: migration::open(reader)?.map(Arc::new),
@@ -52,6 +55,7 @@ impl StoreState {
     pub(super) fn reload_members(&mut self, reader: &EngineReader) -> Checked<()> {
         let members =
             none_if_invalid(Members::read(reader))?.expect("invariant: they were written here");
+        self.auth.follow_version(members.version());
         self.members = Arc::new(members);
         Ok(())
     }

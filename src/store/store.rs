@@ -4,16 +4,18 @@
 use std::sync::Arc;
 use std::task::Poll;
 
+use urd_base::error::Rejected;
 use urd_base::ids::{Index, Revision, Term};
 use urd_engine::{
     AllowedJobs, Checked, Damage, Disk, Engine, EngineError, EngineJob, EngineReader,
     EngineStatistics, JobKind, JobResult, JobStatistics,
 };
+use urd_proto::etcdserverpb::AlarmType;
 
 use super::apply::{Applier, RequestProgress};
-use super::auth::{self, Auth};
+use super::auth::{self, Auth, Caller};
 use super::check::check;
-use super::command::Batch;
+use super::command::{Batch, Command};
 use super::compactions::Compactions;
 use super::entry::EntryProgress;
 use super::failure::separate_damage;
@@ -431,6 +433,30 @@ impl Store {
     /// The users and roles as of the last applied entry, published or not.
     pub fn auth(&self) -> &Arc<Auth> {
         &self.state.auth
+    }
+
+    /// Checks that `caller` may run `command` as the next entry.
+    pub fn permit(
+        &self,
+        caller: Option<&Caller>,
+        command: &Command,
+    ) -> Checked<Result<(), Rejected>> {
+        if !self.auth().is_enabled() {
+            return Ok(Ok(()));
+        }
+        separate_damage(auth::permit(self.auth(), &self.engine, caller, command))
+    }
+
+    /// Whether an alarm of this kind is raised as of the last applied entry.
+    pub fn has_alarm(&self, kind: AlarmType) -> bool {
+        self.state.alarms.has(kind)
+    }
+
+    /// Publishes the store, and returns a copy on which entries can be tried. The copy shares this
+    /// store's files, so it must not run jobs.
+    pub fn scratch_copy(&mut self) -> Result<Self, StoreFault> {
+        self.publish_engine();
+        Self::open(self.engine.scratch_copy())
     }
 
     /// Progress of the migration, as of the last applied entry. `None`: this cluster follows no

@@ -30,6 +30,7 @@ pub(super) mod state;
 
 pub(super) use change::{apply, replace};
 pub(super) use permit::permit;
+pub use ranges::is_valid_range;
 pub use request::{AuthRequest, Authenticate, TokenChange};
 pub use state::{Auth, Caller, ROOT, Role, User};
 pub(super) use state::{is_valid_record, status_record};

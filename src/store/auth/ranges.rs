@@ -119,7 +119,7 @@ impl Grants {
 
 /// Whether a permission's range is valid: `key` is not empty, and the range contains at least one
 /// key.
-pub(super) fn is_valid_range(key: &[u8], range_end: &[u8]) -> bool {
+pub fn is_valid_range(key: &[u8], range_end: &[u8]) -> bool {
     !key.is_empty() && (range_end.is_empty() || range_end == OPEN_END || key < range_end)
 }
 

@@ -11,10 +11,11 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 use prost::Message;
 use urd_base::error::Rejected;
+use urd_base::version::{Feature, Version};
 use urd_engine::EngineReader;
 use urd_proto::authpb::{self, Permission, UserAddOptions, permission};
 
-use super::ranges::{Grants, KeyAccess, OPEN_END, PermittedRanges};
+use super::ranges::{Grants, KeyAccess, OPEN_END, PermittedRanges, is_valid_range};
 use crate::fault::StoreFault;
 use crate::keys;
 
@@ -41,6 +42,8 @@ pub struct Auth {
     roles: BTreeMap<Arc<str>, Arc<Role>>,
     /// The sets of roles that users have. [`User::role_set`] refers to them by index.
     role_sets: Vec<RoleSet>,
+    /// Whether the cluster version has [`Feature::InvalidPermissions`].
+    ignores_invalid_permissions: bool,
 }
 
 /// A distinct set of roles. All users with exactly these roles share its merged key ranges.
@@ -61,11 +64,12 @@ impl Default for Auth {
             users: BTreeMap::new(),
             roles: BTreeMap::new(),
             role_sets: Vec::new(),
+            ignores_invalid_permissions: false,
         }
     }
 }
 
-/// Ignores `role_sets`, which is derived from the users and roles.
+/// Ignores the fields that are derived from the users, the roles and the cluster version.
 impl PartialEq for Auth {
     fn eq(&self, other: &Self) -> bool {
         (self.is_enabled, self.revision, &self.users, &self.roles)
@@ -239,6 +243,11 @@ impl Auth {
         self.revision
     }
 
+    /// A caller that may do everything in this state. `None` while authentication is disabled.
+    pub fn root_caller(&self) -> Option<Caller> {
+        self.is_enabled.then(|| Caller { user: ROOT.into(), revision: self.revision })
+    }
+
     pub fn user(&self, name: &str) -> Option<&User> {
         self.users.get(name).map(|user| &**user)
     }
@@ -316,12 +325,26 @@ impl Auth {
         }
     }
 
+    /// Call it whenever the users or the cluster version were replaced.
+    pub(crate) fn follow_version(self: &mut Arc<Self>, version: Version) {
+        let ignores = version.has(Feature::InvalidPermissions);
+        if self.ignores_invalid_permissions != ignores {
+            let auth = Arc::make_mut(self);
+            auth.ignores_invalid_permissions = ignores;
+            auth.role_sets.iter_mut().for_each(|role_set| role_set.grants = Arc::default());
+        }
+    }
+
     fn grants(&self, user: &User) -> &Grants {
         self.role_sets[user.role_set].grants.get_or_init(|| {
             let roles: Vec<&Role> = user.roles.iter().filter_map(|name| self.role(name)).collect();
+            let permissions = roles.iter().flat_map(|role| &role.permissions);
+            let counts = |it: &&Permission| {
+                !self.ignores_invalid_permissions || is_valid_range(&it.key, &it.range_end)
+            };
             match roles[..] {
-                [only] => Arc::clone(&only.grants),
-                _ => Arc::new(Grants::of(roles.iter().flat_map(|role| &role.permissions))),
+                [only] if permissions.clone().all(|it| counts(&it)) => Arc::clone(&only.grants),
+                _ => Arc::new(Grants::of(permissions.filter(counts))),
             }
         })
     }

@@ -17,11 +17,11 @@ use super::staging::{accept_changes, drop_staged_parts};
 use super::{
     Begin, Change, Clear, End, Finish, Hold, Leases, MigratedCompaction, MigrationRecord,
     MigrationRequest, Phase, Release, SetPhase, Source, SourceSnapshot, StandbyFailover, Step,
-    TakeOver, UnwrittenChanges, checked_revision,
+    TakeOver, UnwrittenChanges, checked_revision, next_copy,
 };
 use crate::auth;
 use crate::compactions::Compactions;
-use crate::failure::RequestFailure;
+use crate::failure::{RequestFailure, separate_damage};
 use crate::history::Identify;
 use crate::keys::{self, LEASE_HOLD_KEY, MIGRATION_KEY, SOURCE_KEY};
 use crate::lease::{self, Lease, LeaseChange};
@@ -87,16 +87,32 @@ impl Migrator<'_> {
                 let changes =
                     accept_changes(self.engine, &mut self.state.meta, &mut migration, request)?;
                 *unwritten = changes.into_iter();
+                if migration.phase() != Phase::Copying {
+                    next_copy::discard(self.engine, &mut migration)?;
+                }
             }
             Step::Copied(_) => self.end_copying(&mut migration)?,
             Step::Leases(request) => copy_leases(self.engine, self.index, request)?,
             Step::Users(request) => {
                 auth::replace(self.engine, &mut self.state.auth, self.auth_changes, request)?;
+                self.state.auth.follow_version(self.state.members.version());
                 migration.has_users |= request.is_marked;
             }
             Step::Compaction(request) => self.copy_compaction(&migration, *request)?,
-            Step::Clear(request) => self.clear_copy(&mut migration, *request)?,
-            Step::SetPhase(request) => set_phase(&mut migration, *request)?,
+            Step::Clear(request) => {
+                self.clear_copy(&mut migration, *request)?;
+                next_copy::discard(self.engine, &mut migration)?;
+            }
+            Step::Stage(request) => {
+                if next_copy::stage(self.engine, &mut migration, request)? {
+                    self.clear_copy(&mut migration, Clear { up_to: 0, is_last: true })?;
+                }
+            }
+            Step::Install(number) => return self.install(migration, *number, unwritten),
+            Step::SetPhase(request) => {
+                set_phase(&mut migration, *request)?;
+                next_copy::discard(self.engine, &mut migration)?;
+            }
             Step::Settled(_) if migration.phase() == Phase::Switching => {
                 migration.is_settled = true
             }
@@ -111,6 +127,25 @@ impl Migrator<'_> {
         }
         self.store_progress(migration)?;
         Ok(())
+    }
+
+    /// If the staged step is rejected, the others are discarded, and the leader copies the source
+    /// as at the beginning.
+    fn install(
+        &mut self,
+        mut migration: MigrationRecord,
+        number: u32,
+        unwritten: &mut UnwrittenChanges,
+    ) -> Result<(), RequestFailure> {
+        let request = next_copy::take(self.engine, &mut migration, number)?;
+        self.store_progress(migration)?;
+        let applied = separate_damage(self.apply_step(&request, unwritten))?;
+        if applied.is_err() {
+            let mut migration = self.migration_record().copied().unwrap_or(migration);
+            next_copy::discard(self.engine, &mut migration)?;
+            self.store_progress(migration)?;
+        }
+        Ok(applied?)
     }
 
     fn migration_record(&self) -> Option<&MigrationRecord> {
@@ -234,6 +269,7 @@ impl Migrator<'_> {
         self.state.meta.revision = raised_revision;
         // The last part of a staged revision will never arrive.
         drop_staged_parts(self.engine, migration)?;
+        next_copy::discard(self.engine, migration)?;
         self.remove_progress()?;
         Ok(self.compact_and_cut_off_watchers(raised_revision)?)
     }

@@ -8,6 +8,8 @@
 //! ```text
 //! Begin    -> Copying: from a snapshot. Changes come in the order of revisions, each revision whole.
 //! Copied   -> Following: changes, compactions, leases and users as they happen.
+//! Stage    -> Copying, after the last one: the steps of a new copy, stored beside the old (`next_copy`).
+//! Install: applies one of those steps.
 //! SetPhase -> Switching: etcd takes no writes any more. Or back to Following.
 //! Settled: compactions, leases and users are as they were when etcd stopped.
 //! Finish   -> the record is removed, and the cluster takes writes. etcd's leases are held (`hold`).
@@ -27,8 +29,11 @@
 
 mod apply;
 mod hold;
+mod next_copy;
 mod source;
 mod staging;
+
+use std::ops::Range;
 
 use prost::Message;
 use urd_base::ids::Revision;
@@ -85,6 +90,11 @@ pub struct MigrationRecord {
     /// How often a switch was undone since there is a `switch_owner`.
     #[prost(uint32, tag = "13")]
     pub undone_switches: u32,
+    /// The number of steps that were staged for a new copy, and how many of them are installed.
+    #[prost(uint32, tag = "14")]
+    pub staged_steps: u32,
+    #[prost(uint32, tag = "15")]
+    installed_steps: u32,
     /// Number of stored parts of a revision that spans several entries. They are applied when the
     /// last part arrives.
     #[prost(uint32, tag = "7")]
@@ -120,7 +130,10 @@ pub enum Divergence {
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct MigrationRequest {
     /// `None` if this release does not know the step.
-    #[prost(oneof = "Step", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17")]
+    #[prost(
+        oneof = "Step",
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19"
+    )]
     pub step: Option<Step>,
 }
 
@@ -175,13 +188,36 @@ pub enum Step {
     /// Needs `Feature::MigrationFences`.
     #[prost(enumeration = "Divergence", tag = "17")]
     Diverged(i32),
+    /// Stores a step of a new copy. Needs `Feature::StagedCopies`.
+    #[prost(message, tag = "18")]
+    Stage(StagedStep),
+    /// Applies the staged step with this number. Needs `Feature::StagedCopies`.
+    #[prost(uint32, tag = "19")]
+    Install(u32),
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct StagedStep {
+    /// Must equal [`MigrationRecord::revision`].
+    #[prost(int64, tag = "1")]
+    pub replaces: i64,
+    /// Counts from 0, which discards the steps of an earlier attempt.
+    #[prost(uint32, tag = "2")]
+    pub number: u32,
+    /// One of the steps from [`Step::Users`] to [`Step::Copied`] that copy a snapshot.
+    #[prost(message, optional, boxed, tag = "3")]
+    pub request: Option<Box<MigrationRequest>>,
 }
 
 impl MigrationRequest {
     /// Whether the values of all key changes in this migration step have a known form and satisfy
     /// `is_valid`.
     pub(super) fn all_values_satisfy(&self, is_valid: impl Fn(StoredValue<'_>) -> bool) -> bool {
-        let Some(Step::Changes(request)) = &self.step else { return true };
+        let step = match &self.step {
+            Some(Step::Stage(StagedStep { request: Some(staged), .. })) => &staged.step,
+            step => step,
+        };
+        let Some(Step::Changes(request)) = step else { return true };
         request.changes.iter().all(|change| change.stored_value().is_some_and(&is_valid))
     }
 
@@ -227,6 +263,12 @@ pub struct SourceSnapshot {
 }
 
 impl MigrationRecord {
+    /// The numbers of the steps that complete the copy without the source. Empty unless a new copy
+    /// is completely staged.
+    pub fn steps_to_install(&self) -> Range<u32> {
+        if self.phase() == Phase::Copying { self.installed_steps..self.staged_steps } else { 0..0 }
+    }
+
     /// Whether copying can resume from the source's new `snapshot`: true unless the source has
     /// compacted changes that are not copied yet. If false, the copied data must be
     /// [cleared](Step::Clear) first.

@@ -141,7 +141,7 @@ fn a_new_field_in_an_internal_message_needs_a_cluster_version() {
     assert_fields::<v2::request::V2Request>(&[1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13]);
     assert_fields::<v2::request::Expiry>(&[1, 2, 3]);
     assert_fields::<migration::MigrationRequest>(&[
-        1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17,
+        1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19,
     ]);
     assert_fields::<migration::Begin>(&[1]);
     assert_fields::<migration::SourceSnapshot>(&[1, 2]);
@@ -160,6 +160,7 @@ fn a_new_field_in_an_internal_message_needs_a_cluster_version() {
     assert_fields::<migration::TakeOver>(&[1, 2, 3, 4]);
     assert_fields::<migration::Release>(&[1, 2]);
     assert_fields::<migration::Source>(&[1, 2]);
+    assert_fields::<migration::StagedStep>(&[1, 2, 3]);
 }
 
 /// As in etcd, requests with unknown enum values are accepted. Defining such a value would make

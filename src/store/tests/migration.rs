@@ -16,7 +16,7 @@ use crate::history::Identify;
 use crate::migration::{
     Begin, Change, Changes, Clear, Copied, End, Finish, Leases, MigratedCompaction, MigratedLease,
     MigratedUsers, MigrationRequest, Phase, Release, SetPhase, Settled, Source, SourceSnapshot,
-    StandbyFailover, Step, TakeOver,
+    StagedStep, StandbyFailover, Step, TakeOver,
 };
 use crate::record::LiveKeyValue;
 use crate::tree::TreeFormat;
@@ -570,4 +570,105 @@ fn an_undo_fails_a_switch_even_before_that_has_set_its_phase() {
         |count| step(Step::TakeOver(TakeOver { timeline: 9, end, undone_switches: Some(count) }));
     assert_eq!(copy.apply(&finish(0)), Err(Rejected::MigrationMismatch));
     ok(copy.apply(&finish(1)));
+}
+
+/// The steps of a snapshot at revision 9 that has only the key `new`, to replace a copy at `replaces`.
+fn staged_copy(replaces: i64, first_revision: i64) -> Vec<Command> {
+    let steps = [
+        Step::Snapshot(SourceSnapshot { revision: 9, compacted: 9 }),
+        Step::Changes(changes(0, vec![version(first_revision, 0, "new")])),
+        Step::Copied(Copied {}),
+    ];
+    let stage = |(number, step): (u32, Step)| {
+        let request = Some(MigrationRequest { step: Some(step) }.into());
+        self::step(Step::Stage(StagedStep { replaces, number, request }))
+    };
+    (0..).zip(steps).map(stage).collect()
+}
+
+fn copy_of_old_key() -> Feed {
+    let mut copy = following_copy();
+    ok(copy.apply(&step(Step::Changes(changes(1, vec![version(2, 0, "old")])))));
+    copy
+}
+
+fn keys_and_staged_records(copy: &mut Feed) -> (Vec<Change>, usize) {
+    let view = copy.view();
+    assert_sound(&view);
+    let staged = crate::tests::records(view.snapshot().cursor_in(&[0x0B, 2], vec![0x0C]));
+    (changes_after(&view, 0), staged.count())
+}
+
+#[test]
+fn the_old_copy_stays_until_the_new_one_is_completely_staged() {
+    let mut copy = copy_of_old_key();
+    let staged = staged_copy(2, 8);
+    let mismatch = Err(Rejected::MigrationMismatch);
+    assert_eq!(copy.apply(&staged_copy(1, 8)[0]), mismatch, "it replaces an older copy");
+    ok(copy.apply(&staged[0]));
+    assert_eq!(copy.apply(&staged[2]), mismatch, "a step is missing");
+    assert_eq!(copy.apply(&step(Step::Install(0))), mismatch);
+    // Another leader begins again.
+    for command in [&staged[1], &staged[0], &staged[1]] {
+        ok(copy.apply(command));
+    }
+    assert_eq!(keys_and_staged_records(&mut copy), (vec![version(2, 0, "old")], 2));
+    ok(copy.apply(&staged[2]));
+    assert_eq!(copy.apply(&step(Step::Install(1))), mismatch);
+    for number in copy.store.migration_record().unwrap().steps_to_install() {
+        ok(copy.apply(&step(Step::Install(number))));
+    }
+    assert_eq!(keys_and_staged_records(&mut copy), (vec![version(8, 0, "new")], 0));
+    let record = copy.store.migration_record().unwrap();
+    assert_eq!((record.phase(), record.revision, record.staged_steps), (Phase::Following, 9, 0));
+}
+
+#[test]
+fn staged_steps_do_not_outlast_their_use() {
+    for end in [
+        Step::Changes(changes(2, vec![version(3, 0, "later")])),
+        Step::Failover(StandbyFailover { revision: 2, raised: 99 }),
+        Step::SetPhase(SetPhase { phase: Phase::Aborted.into() }),
+    ] {
+        let mut copy = copy_of_old_key();
+        ok(copy.apply(&staged_copy(2, 8)[0]));
+        ok(copy.apply(&step(end)));
+        assert_eq!(keys_and_staged_records(&mut copy).1, 0);
+    }
+    let mut copy = copy_of_old_key();
+    for command in staged_copy(2, -1).iter().chain([&step(Step::Install(0))]) {
+        ok(copy.apply(command));
+    }
+    assert_eq!(copy.apply(&step(Step::Install(1))), Err(Rejected::MigrationMismatch));
+    assert_eq!(keys_and_staged_records(&mut copy).1, 0, "an invalid step ends the installation");
+}
+
+/// Only old releases of etcd store such a permission, and it grants nothing there.
+#[test]
+fn a_copied_permission_with_an_empty_key_grants_nothing() {
+    let key_permission = vec![Permission { range_end: bytes("\0"), ..Permission::default() }];
+    let user = |name: &str| authpb::User {
+        name: bytes(name),
+        roles: vec![name.to_owned()],
+        options: Some(UserAddOptions::default()),
+        ..authpb::User::default()
+    };
+    let users = step(Step::Users(MigratedUsers {
+        is_enabled: true,
+        revision: 9,
+        users: vec![user("ann"), user("root")],
+        roles: vec![authpb::Role { name: bytes("ann"), key_permission }],
+        is_marked: true,
+    }));
+    let ann = auth::Caller { user: "ann".into(), revision: 9 };
+    let may_read =
+        |store: &crate::Store| store.auth().check_range(Some(&ann), b"secret", b"").is_ok();
+    let mut copy = following_copy();
+    ok(copy.apply(&users));
+    assert!(may_read(&copy.store), "all members must decide alike during an upgrade");
+    copy.upgrade();
+    assert!(!may_read(&copy.store));
+    ok(copy.apply(&users));
+    assert!(!may_read(&copy.store));
+    assert!(!may_read(&copy.store.scratch_copy().unwrap()), "after a restart");
 }

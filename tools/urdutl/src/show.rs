@@ -115,6 +115,11 @@ fn migration_text(request: &migration::MigrationRequest) -> String {
         Step::SetPhase(request) => format!("copy phase {:?}", request.phase()),
         Step::SwitchOwner(owner) => format!("copy switch owner={owner:x}"),
         Step::Diverged(divergence) => format!("copy divergence={divergence}"),
+        Step::Stage(staged) => {
+            let step = staged.request.as_deref().map(migration_text).unwrap_or_default();
+            format!("{step} staged={} replaces={}", staged.number, staged.replaces)
+        }
+        Step::Install(number) => format!("copy install staged={number}"),
         Step::Settled(_) => "copy settled".to_owned(),
         Step::Finish(request) => format!("copy finish revision={}", request.revision),
         Step::Failover(request) => {
