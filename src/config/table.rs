@@ -74,6 +74,7 @@ const fn refused(name: &'static str, kind: FlagKind, why: &'static str) -> Flag 
 pub(super) const URD_ONLY_FLAGS: &str = "
     arbiter archive-dir archive-interval archive-recipient archive-retention archive-url audit-log auto-disarm auto-rejoin
     carried-etcd client-cert-allowed-cn client-skip-client-san-verification compress-values cpus enable-console
+    from-etcd-version
     initial-root-password-file io leader-priority leader-silence-timeout learner-serves-clients memory-limit migrate-from
     migrate-from-cacert migrate-from-cert migrate-from-key migrate-from-password migrate-from-password-file migrate-from-user
     reinstate require-empty-archive reset-when-removed restore-from restore-identity restore-timeline restore-to scrub-interval shards
@@ -324,6 +325,8 @@ pub(super) const FLAGS: &[Flag] = &[
         "File containing the password for --migrate-from-user."),
     used(Migration, "migrate-from-password", Text, "",
         "Password for --migrate-from-user. Allowed only in the environment or a configuration file."),
+    used(Migration, "from-etcd-version", Text, "",
+        "Release of etcd that last ran on the data directory, such as 3.5.16, for an in-place migration."),
     used(Migration, "carried-etcd", Text, "",
         "Path to the etcd binary to run until `urdctl takeover` (empty: carried-etcd next to urd)."),
     used(Migration, "takeover-after", Duration, "",

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use urd_base::credentials::ClientCredentials;
+use urd_base::etcd_release::EtcdRelease;
 use urd_base::values;
 
 use super::failure::ConfigFailure;
@@ -35,6 +36,8 @@ const ACCESS_RESTRICTING_FLAGS: [&str; 1] = ["client-cert-allowed-cn"];
 pub struct Takeover {
     /// `--carried-etcd`. `None` means the file `carried-etcd` beside this binary, if there is one.
     pub etcd: Option<PathBuf>,
+    /// `--from-etcd-version`. A carrier replaces it by the version of its etcd.
+    pub etcd_release: Option<EtcdRelease>,
     /// `--takeover-after`: how long all members must be ready before they switch by themselves.
     /// `None` means never.
     pub after: Option<Duration>,
@@ -51,6 +54,7 @@ pub(super) fn build(settings: &FlagValues) -> Result<Takeover, ConfigFailure> {
     };
     Ok(Takeover {
         etcd: settings.path("carried-etcd"),
+        etcd_release: settings.read_optional("from-etcd-version", str::parse)?,
         after: settings.read_optional("takeover-after", values::duration)?,
         tls: client_tls::read(settings, ["takeover-cert", "takeover-key", "takeover-cacert"])?,
         login: login_flags.read(settings)?,

@@ -15,7 +15,7 @@ use urd_base::error::Unavailable;
 use urd_base::io_scheduler::copy_step;
 use urd_base::progress::{OperationKind, Tracker};
 use urd_base::race::after;
-use urd_formats::etcd::export::{EtcdExport, ExportPlan, STORAGE_VERSION};
+use urd_formats::etcd::export::{EtcdExport, ExportPlan};
 use urd_proto::etcdserverpb::{SnapshotRequest, SnapshotResponse};
 use urd_rpc::encoded::Encoded;
 use urd_rpc::fair::Share;
@@ -34,6 +34,8 @@ use crate::workspace::Workspace;
 /// Number of records that the export for `Maintenance.Snapshot` reads in one step. Its thread does
 /// other work between steps.
 const SNAPSHOT_STEP_RECORDS: usize = 20_000;
+/// The version that the responses report. The file itself has none, so that every etcd opens it.
+const STORAGE_VERSION: &str = "3.6.0";
 /// Protobuf's field number of `SnapshotResponse.blob`.
 const BLOB_FIELD: u32 = 3;
 /// Bytes reserved for the fields of a `SnapshotResponse` besides `blob`.

@@ -3,8 +3,8 @@
 //! Only one chunk is in memory at a time. [`ExportPlan`] computes the length of every leaf page,
 //! then [`EtcdExport`] makes the file from its first byte to its last.
 //!
-//! The file has everything that etcd's own snapshot has, except the cluster version: restored
-//! members agree on it again, and an etcd does not start with a version above its own. The bucket
+//! The file has everything that etcd's own snapshot has, except the cluster version and the storage
+//! version. etcd sets both again, and does not start with a version above its own. The bucket
 //! `urd` has the records of v2's keys, for which etcd's database has no place. Other buckets have
 //! the [`history`] of the data, and the member's [`quota`].
 
@@ -25,10 +25,6 @@ use urd_store::{ChangeBlock, ChangePlace, Checked, ExportedTable, KeptChanges, V
 use super::bolt::write::{ENTRIES_MAX, Layout, Leaf, LeafPage, NewBucket, PAGE_BYTES};
 use super::buckets::{self, ChangeKey};
 use super::{history, quota};
-
-/// The storage version of exported databases. etcd 3.7 has the same format, but etcd 3.6 refuses a
-/// database marked 3.7.
-pub const STORAGE_VERSION: &str = "3.6.0";
 
 /// Size limit of a bbolt leaf page in the exported database. A leaf with a single larger key-value
 /// exceeds it.
@@ -425,7 +421,6 @@ fn meta_entries(view: &View) -> Vec<(Vec<u8>, Vec<u8>)> {
     let mut entries = vec![
         (meta::CONF_STATE.to_vec(), conf_state.to_string().into_bytes()),
         (meta::CONSISTENT_INDEX.to_vec(), view.applied().0.to_be_bytes().to_vec()),
-        (meta::STORAGE_VERSION.to_vec(), STORAGE_VERSION.into()),
         (meta::TERM.to_vec(), view.term().0.to_be_bytes().to_vec()),
     ];
     // The compacted revision is negative if there was no compaction.

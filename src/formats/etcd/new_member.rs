@@ -112,7 +112,7 @@ fn write_member_files(
     // The log records an empty snapshot at index 0 first, and then the real one.
     log.snapshot(Position::default(), &ConfState::default());
     log.snapshot(position, &conf_state);
-    let snapshot = EtcdRaftSnapshot { position, data: v2_json.into() }.encode(conf_state);
+    let snapshot = EtcdRaftSnapshot { position, conf_state, data: v2_json.into() }.encode();
     create_synced(&snap_dir.join(snap::file_name(position)), &snapshot)?;
     for entry in &raft.tail {
         log.entry(entry);

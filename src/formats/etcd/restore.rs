@@ -216,7 +216,7 @@ fn main_revision(encoded: &[u8]) -> Result<Revision, &'static str> {
     }
 }
 
-pub fn members(database: &Database) -> Result<Vec<buckets::EtcdMember>, EtcdFileError> {
+pub(super) fn members(database: &Database) -> Result<Vec<buckets::EtcdMember>, EtcdFileError> {
     records(database, buckets::MEMBERS, |_, value| serde_json::from_slice(value))
 }
 

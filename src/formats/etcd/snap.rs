@@ -61,6 +61,8 @@ struct Metadata {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EtcdRaftSnapshot {
     pub position: Position,
+    /// The cluster's voters and learners as of the snapshot.
+    pub conf_state: ConfState,
     /// v2's store as JSON.
     pub data: Bytes,
 }
@@ -79,14 +81,13 @@ impl EtcdRaftSnapshot {
         let RaftSnapshot { data, metadata } =
             snapshot.map_err(|_| "its message is not readable")?;
         let position = Position { index: metadata.index, term: metadata.term };
-        Ok(Self { position, data })
+        Ok(Self { position, conf_state: metadata.conf_state, data })
     }
 
-    /// Encodes the snapshot as a `.snap` file. `conf_state` has the cluster's members as of the
-    /// snapshot.
-    pub fn encode(self, conf_state: ConfState) -> Vec<u8> {
+    /// Encodes the snapshot as a `.snap` file.
+    pub fn encode(self) -> Vec<u8> {
         let Position { index, term } = self.position;
-        let metadata = Metadata { conf_state, index, term };
+        let metadata = Metadata { conf_state: self.conf_state, index, term };
         let message = Bytes::from(RaftSnapshot { data: self.data, metadata }.encode_to_vec());
         SnapFile::new(message).encode_to_vec()
     }
@@ -130,10 +131,9 @@ mod tests {
 
     #[test]
     fn a_snapshot_survives_its_file() {
-        let snapshot = EtcdRaftSnapshot { position: POSITION, data: "{}".into() };
-        let file = Bytes::from(
-            snapshot.clone().encode(ConfState { voters: vec![1, 2], ..ConfState::default() }),
-        );
+        let conf_state = ConfState { voters: vec![1, 2], ..ConfState::default() };
+        let snapshot = EtcdRaftSnapshot { position: POSITION, conf_state, data: "{}".into() };
+        let file = Bytes::from(snapshot.clone().encode());
         assert_eq!(EtcdRaftSnapshot::decode(file.clone()).as_ref(), Ok(&snapshot));
         for at in 0..file.len() {
             EtcdRaftSnapshot::decode(file.slice(..at)).unwrap_err();
@@ -147,8 +147,8 @@ mod tests {
     fn the_newest_one_that_is_sound_and_in_the_log_counts() {
         let directory = tempfile::tempdir().unwrap();
         let write = |position: Position, change: u8| {
-            let mut file = EtcdRaftSnapshot { position, data: "{}".into() }
-                .encode(ConfState { voters: vec![1], ..ConfState::default() });
+            let conf_state = ConfState { voters: vec![1], ..ConfState::default() };
+            let mut file = EtcdRaftSnapshot { position, conf_state, data: "{}".into() }.encode();
             *file.last_mut().unwrap() ^= change;
             fs::write(directory.path().join(file_name(position)), file).unwrap();
         };

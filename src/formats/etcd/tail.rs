@@ -7,7 +7,7 @@
 
 use urd_base::ids::{Index, Term};
 use urd_proto::etcdserverpb::LeaseRevokeRequest;
-use urd_store::auth::{AuthRequest, Caller};
+use urd_store::auth::AuthRequest;
 use urd_store::command::{Batch, Command};
 use urd_store::lease::LeaseChange;
 use urd_store::{Checked, Store};
@@ -49,9 +49,7 @@ pub fn translate(
     }
     // With authentication, the translated entry runs as `root` in etcd: Urd's store has already
     // checked the real caller.
-    let auth = store.auth();
-    let root_caller =
-        auth.is_enabled().then(|| Caller { user: "root".into(), revision: auth.revision() });
+    let root_caller = store.auth().root_caller();
     let data = match &writes[..] {
         [] => Vec::new(),
         [write] => match request::encode(write, root_caller.as_ref()) {

@@ -162,9 +162,7 @@ impl Agent {
 
     /// Suggests a remedy if the login is the cause.
     fn warn_of_failure(&mut self, status: &Status) {
-        let delayed_throttle =
-            || Throttle::starting_at(Instant::now() + WARNING_DELAY, WARNING_INTERVAL);
-        if !self.warning_throttle.get_or_insert_with(delayed_throttle).admit() {
+        if !self.warning_throttle.get_or_insert_with(delayed_warnings).admit() {
             return;
         }
         let rejected = Rejected::from_text(status.message());
@@ -179,6 +177,10 @@ impl Agent {
         };
         tracing::warn!("cannot report to `urdctl takeover`: {}{remedy}", status.message());
     }
+}
+
+pub(super) fn delayed_warnings() -> Throttle {
+    Throttle::starting_at(Instant::now() + WARNING_DELAY, WARNING_INTERVAL)
 }
 
 /// Short while preparing, so that all members switch at nearly the same time.

@@ -2,13 +2,13 @@
 
 use std::time::{Duration, Instant};
 
+use urd_base::etcd_release::EtcdRelease;
 use urd_base::identity::MemberIdentity;
 use urd_base::ids::{ClusterId, MemberId};
 use urd_base::takeover::{SwitchOrder, TakeoverCheck, TakeoverReport};
 use urd_config::Config;
+use urd_formats::etcd::restore;
 use urd_formats::etcd::wal::message::Owner;
-use urd_formats::etcd::{import, restore};
-use urd_proto::etcdserverpb::Member;
 
 use super::checks;
 use super::child::RunningEtcd;
@@ -30,7 +30,7 @@ const MEMORY_RETRY_AFTER: Duration = Duration::from_secs(10);
 /// The facts that the main thread reads from the files of the running etcd.
 struct EtcdFacts {
     owner: Owner,
-    members: Vec<Member>,
+    is_auth_enabled: bool,
     orders: Vec<SwitchOrder>,
     database_bytes: u64,
     read_at: Instant,
@@ -132,10 +132,7 @@ impl<'a> Converter<'a> {
         let facts = LiveConversion::read_live_database(self.config, |database| {
             Ok(EtcdFacts {
                 owner,
-                members: restore::members(database)?
-                    .iter()
-                    .map(import::to_member_message)
-                    .collect(),
+                is_auth_enabled: restore::auth(database)?.0,
                 orders: restore::role_names(database)?
                     .iter()
                     .filter_map(|it| SwitchOrder::of_role(it))
@@ -179,7 +176,7 @@ impl<'a> Converter<'a> {
         Ok(if job_progress == ConversionProgress::Busy { job_progress } else { piece_progress })
     }
 
-    /// `None` until etcd has written its files.
+    /// `None` until etcd has written its files. The caller adds the members.
     pub(super) fn local_report(&self, is_switch_ordered: bool) -> Option<LocalReport> {
         let facts = self.etcd_facts.as_ref()?;
         let mut report = self.report.clone();
@@ -196,6 +193,9 @@ impl<'a> Converter<'a> {
                     .push(TakeoverCheck::new("data", Err("being converted: wait".to_owned())));
             }
         }
+        let release = self.config.takeover.etcd_release.filter(|_| facts.is_auth_enabled);
+        let warning = release.and_then(EtcdRelease::login_warning);
+        report.checks.extend(warning.map(|text| TakeoverCheck::new("logins", Ok(text))));
         // The only preparation is to remove the files that an earlier switch has kept, which would
         // prolong this one.
         report.is_prepared = is_switch_ordered && self.has_removed_files_of_earlier_switch;
@@ -205,7 +205,7 @@ impl<'a> Converter<'a> {
         };
         Some(LocalReport {
             identity,
-            members: facts.members.clone(),
+            members: Vec::new(),
             report,
             orders: facts.orders.clone(),
             applied_term: self

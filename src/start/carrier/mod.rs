@@ -26,6 +26,7 @@ mod child;
 mod converter;
 mod decision;
 mod etcd_size;
+mod members;
 mod peers;
 mod session;
 mod setup;
@@ -86,7 +87,11 @@ impl Carrier {
         let mut converted_data = None;
         let mut initiative = None;
         if let Some(data_dir_lock) = self.lock_for_etcd(&stop)? {
-            match with_etcd::run(&self.0, &stop)? {
+            // An etcd that cannot run fails at its start.
+            let version = self.0.etcd.version().unwrap_or_default();
+            let release = &mut self.0.config.takeover.etcd_release;
+            *release = version.parse().ok().or(*release);
+            match with_etcd::run(&self.0, version, &stop)? {
                 EtcdEnd::Ended(code) => return Ok(code),
                 EtcdEnd::Killed(converted, reason) => {
                     converted_data = Some(*converted);

@@ -1,18 +1,23 @@
 //! Finds out at their peer URLs which program the members run. That needs no login and no leader.
 
 use urd_base::takeover::MemberProgram::{self, Etcd, Urd};
+use urd_base::tls;
 use urd_base::url::Url;
 use urd_config::Config;
 
 use crate::discovery::etcd::ask_versions;
 
-/// Whether etcd or Urd runs at the first of the peer URLs `urls` that responds, or why none does.
-pub(super) fn ask_program(config: &Config, urls: Vec<Url>) -> Result<MemberProgram, String> {
+pub(super) fn tls_settings(config: &Config) -> tls::Settings {
     let mut tls = config.tls.peer.clone();
     // With `--peer-auto-tls`, certificates are self-signed and cannot be verified.
     tls.skip_server_verification |= config.tls.peer_auto && !tls.has_certificate();
+    tls
+}
+
+/// Whether etcd or Urd runs at the first of the peer URLs `urls` that responds, or why none does.
+pub(super) fn ask_program(config: &Config, urls: Vec<Url>) -> Result<MemberProgram, String> {
     let mut reasons = Vec::new();
-    for (url, versions) in ask_versions(urls, tls)? {
+    for (url, versions) in ask_versions(urls, tls_settings(config))? {
         match versions {
             Ok(versions) if versions.is_urd() => return Ok(Urd),
             Ok(_) => return Ok(Etcd),

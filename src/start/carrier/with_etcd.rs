@@ -11,10 +11,11 @@ use urd_base::takeover::{MemberProgram, TakeoverCheck, TakeoverReport};
 use urd_config::Config;
 use urd_system::stop::{POLL_INTERVAL, Stop};
 
-use super::agent::{Agent, SWITCH_DELAY, pause_after};
+use super::agent::{Agent, SWITCH_DELAY, delayed_warnings, pause_after};
 use super::checks;
 use super::converter::Converter;
 use super::decision::{Advice, Initiative, Reason};
+use super::members::MemberList;
 use super::session::LocalReport;
 use super::setup::{CarrierError, CarrierSetup};
 use crate::takeover::ahead::{ConversionProgress, LiveConversion};
@@ -36,13 +37,17 @@ struct Shared {
     advice: Advice,
 }
 
-pub(super) fn run(setup: &CarrierSetup, stop: &Stop) -> Result<EtcdEnd, CarrierError> {
+pub(super) fn run(
+    setup: &CarrierSetup,
+    etcd_version: String,
+    stop: &Stop,
+) -> Result<EtcdEnd, CarrierError> {
     let config = &setup.config;
     let etcd_error = |source| CarrierError::Etcd { path: setup.etcd.path.clone(), source };
-    // The version is only reported. An etcd that cannot run fails at its start below.
-    let etcd_version = setup.etcd.version().unwrap_or_default();
-    let log_check =
-        takeover::check_log_replay(config, stop).map(|()| "Urd can replay it".to_owned());
+    let (members, log_check) = match takeover::members_of_etcd(config, stop) {
+        Ok(members) => (members, Ok("Urd can replay it".to_owned())),
+        Err(error) => (Vec::new(), Err(error.to_string())),
+    };
     if stop.must_stop() {
         return Ok(EtcdEnd::Ended(ExitCode::SUCCESS));
     }
@@ -54,7 +59,7 @@ pub(super) fn run(setup: &CarrierSetup, stop: &Stop) -> Result<EtcdEnd, CarrierE
     let child = setup.etcd.start().map_err(etcd_error)?;
     let mut checks = vec![
         checks::flags(config, setup.flags_refusal.as_deref()),
-        TakeoverCheck::new("log", log_check.map_err(|error| error.to_string())),
+        TakeoverCheck::new("log", log_check),
     ];
     checks.extend(checks::last_switch(setup.switch_failure.as_deref()));
     for check in checks.iter().filter(|check| !check.has_passed) {
@@ -69,7 +74,7 @@ pub(super) fn run(setup: &CarrierSetup, stop: &Stop) -> Result<EtcdEnd, CarrierE
         let shared = Arc::clone(&shared);
         let delay = config.takeover.after.filter(|_| !takeover::has_run_urd(&config));
         let agent = Agent::new(&config, delay.map(Initiative::TakeOverAfter));
-        move || advise(&config, agent, &shared)
+        move || advise(&config, agent, MemberList::new(members), &shared)
     };
     urd_base::thread::spawn("urd-takeover", run_agent).map_err(etcd_error)?;
     let mut converter = Converter::new(config, report);
@@ -101,13 +106,26 @@ pub(super) fn run(setup: &CarrierSetup, stop: &Stop) -> Result<EtcdEnd, CarrierE
 }
 
 /// The agent's loop. Returns once the advice is to switch.
-fn advise(config: &Config, mut agent: Agent, shared: &Mutex<Shared>) {
+fn advise(config: &Config, mut agent: Agent, mut members: MemberList, shared: &Mutex<Shared>) {
     let mut certificate_check: Option<(TakeoverCheck, Instant)> = None;
+    let mut member_warnings = delayed_warnings();
     loop {
         let Some(mut local) = shared.lock().local_report.clone() else {
             sleep(POLL_INTERVAL);
             continue;
         };
+        // A prepared member must not wait for anything but the others.
+        if !local.report.is_prepared
+            && let Err(reason) = members.refresh(config, local.identity.member)
+            && members.members.is_empty()
+        {
+            if member_warnings.admit() {
+                tracing::warn!("cannot list the members at this member's peer URL: {reason}");
+            }
+            sleep(POLL_INTERVAL);
+            continue;
+        }
+        local.members.clone_from(&members.members);
         // Repeat a failed check at once. Repeat a passed one at intervals, unless the member is
         // about to switch (`is_prepared`).
         certificate_check.take_if(|(check, checked_at)| {

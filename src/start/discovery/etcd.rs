@@ -30,9 +30,9 @@ impl Versions {
 /// Each peer URL with its response to `GET /version`, or the reason why there is none.
 type Responses = Vec<(String, Result<Versions, String>)>;
 
-/// Asks each of the peer URLs for `/version`. Fails if there are none, or if the certificates
-/// cannot be loaded.
-pub(crate) fn ask_versions(endpoints: Vec<Url>, tls: tls::Settings) -> Result<Responses, String> {
+/// A client of the HTTP pages at peer URLs. Fails if there are none, or if the certificates cannot
+/// be loaded.
+pub(crate) fn peer_client(endpoints: Vec<Url>, tls: tls::Settings) -> Result<Client, String> {
     if endpoints.is_empty() {
         return Err("there is no peer URL".to_owned());
     }
@@ -43,7 +43,12 @@ pub(crate) fn ask_versions(endpoints: Vec<Url>, tls: tls::Settings) -> Result<Re
         ca_flag: "--peer-trusted-ca-file",
     };
     let timing = Timing { dial_timeout: DIAL_TIMEOUT, ..Timing::default() };
-    let client = Client::start_with_timeouts(&source, timing).map_err(|error| error.to_string())?;
+    Client::start_with_timeouts(&source, timing).map_err(|error| error.to_string())
+}
+
+/// Asks each of the peer URLs for `/version`.
+pub(crate) fn ask_versions(endpoints: Vec<Url>, tls: tls::Settings) -> Result<Responses, String> {
+    let client = peer_client(endpoints, tls)?;
     let parse = |page: Bytes| serde_json::from_slice(&page).map_err(|error| error.to_string());
     let pages = block_on(client.get_each("/version"));
     Ok(pages.into_iter().map(|(url, page)| (url, page.and_then(parse))).collect())

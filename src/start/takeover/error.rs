@@ -45,6 +45,9 @@ pub enum TakeoverError {
          any --wal-dir away, and then restore a snapshot or replace the member"
     )]
     Read(Box<ImportError>),
+    /// The files are sound, and the error has the remedy.
+    #[error("cannot take over the data of etcd, which is unchanged: {0}")]
+    Replay(Box<ImportError>),
     #[error("cannot take over the data of etcd, which is unchanged: {0}")]
     Write(Box<NewMemberError>),
 }
@@ -53,6 +56,9 @@ impl From<ImportError> for TakeoverError {
     fn from(error: ImportError) -> Self {
         match error {
             ImportError::NoLog(path) => Self::NoLog(path),
+            ImportError::UnknownOutcome { .. } | ImportError::OtherRelease { .. } => {
+                Self::Replay(Box::new(error))
+            }
             error => Self::Read(Box::new(error)),
         }
     }

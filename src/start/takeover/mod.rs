@@ -74,12 +74,15 @@ use urd_base::takeover::MemberProgram;
 use urd_config::Config;
 use urd_formats::etcd::bolt::read::Database;
 use urd_formats::etcd::history::{self, Taken};
-use urd_formats::etcd::import::{Continuation, EtcdFiles, ImportError};
+use urd_formats::etcd::import::{
+    ASSUMED_WARNING, Continuation, EtcdFiles, ImportError, ReplaySettings,
+};
 use urd_formats::etcd::wal::EtcdLog;
 use urd_formats::etcd::wal::message::Owner;
 use urd_formats::etcd::{EtcdFileError, restore};
 use urd_member::admission::{DirectoryIdentity, Encounters, LastEtcdEntry};
 use urd_member::raft::entry;
+use urd_proto::etcdserverpb::Member;
 use urd_store::Store;
 use urd_store::history::Recorded;
 use urd_store::load::ImportedValues;
@@ -113,23 +116,28 @@ pub(super) fn has_run_urd(config: &Config) -> bool {
     TakeOverPaths::of(config).has_run_urd()
 }
 
-/// Replays the log of a stopped etcd on an empty store, to find anything that a take-over would
-/// refuse. Changes no file.
-pub(super) fn check_log_replay(config: &Config, stop: &Stop) -> Result<(), RunError> {
+/// The members of a stopped etcd, or none before its first start. Fails if a take-over would refuse
+/// its log. Changes no file.
+pub(super) fn members_of_etcd(config: &Config, stop: &Stop) -> Result<Vec<Member>, RunError> {
     let paths = TakeOverPaths::of(config);
     if !etcd_paths::database(&config.data_dir).exists() || !etcd_paths::has_log(&paths.etcd_log()) {
-        return Ok(());
+        return Ok(Vec::new());
     }
     // This waits for an etcd that is still ending.
     let _locked = LockedEtcdData::open(config, stop)?;
-    let source = EtcdFiles::open_lazily(&config.data_dir, Some(&paths.etcd_log()))
+    let members = EtcdFiles::open_lazily(&config.data_dir, Some(&paths.etcd_log()))
+        .and_then(|source| source.members(&replay_settings(config)))
         .map_err(TakeoverError::from)?;
-    // `resume` replays the log. It needs the time for the TTLs in v2's events, and `max_learners`
-    // for changes of the members.
-    source
-        .resume(&mut Store::new(), unix_nanoseconds(), config.max_learners)
-        .map_err(TakeoverError::from)?;
-    Ok(())
+    Ok(members.iter().cloned().collect())
+}
+
+fn replay_settings(config: &Config) -> ReplaySettings {
+    ReplaySettings {
+        now_unix_nanos: unix_nanoseconds(),
+        release: config.takeover.etcd_release,
+        lease_ttl_min: config.lease_ttl_min(),
+        learners_max: config.max_learners,
+    }
 }
 
 /// The ids in the log of an etcd that may run. `None` if it has not written them yet.
@@ -234,8 +242,11 @@ impl<'a> LockedEtcdData<'a> {
             Some(converted) => converted,
             None => self.convert(&source, Vec::new(), stop)?,
         };
-        let Continuation { state: etcd_hard_state, tail } =
-            source.resume(&mut store, unix_nanoseconds(), self.config.max_learners)?;
+        let Continuation { state: etcd_hard_state, tail, assumed } =
+            source.resume(&mut store, &replay_settings(self.config))?;
+        if assumed > 0 {
+            tracing::warn!(requests = assumed, "{ASSUMED_WARNING}");
+        }
         let hard_state = HardState {
             term: etcd_hard_state.term,
             vote: etcd_hard_state.vote,
@@ -290,9 +301,8 @@ impl<'a> LockedEtcdData<'a> {
 
     /// Builds the member that Urd's own restore would have made, with etcd's ids and members.
     fn adopt_restore(&self, source: &EtcdFiles, stop: &Stop) -> Result<(), TakeoverError> {
-        let mut membership = Store::new();
-        source.resume(&mut membership, unix_nanoseconds(), self.config.max_learners)?;
-        let initial_members = membership.members().iter().map(|member| InitialMember {
+        let members = source.members(&replay_settings(self.config))?;
+        let initial_members = members.iter().map(|member| InitialMember {
             id: member.id,
             name: member.name.clone(),
             peer_urls: member.peer_urls.clone(),

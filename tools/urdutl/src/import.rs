@@ -4,8 +4,11 @@ use std::io::Write;
 use std::path::PathBuf;
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use urd_base::etcd_release::EtcdRelease;
 use urd_formats::etcd::buckets::EtcdMember;
-use urd_formats::etcd::import::{EtcdFiles, ImportError, ReplayReport};
+use urd_formats::etcd::import::{
+    ASSUMED_WARNING, EtcdFiles, ImportError, ReplayReport, ReplaySettings,
+};
 use urd_formats::etcd::{history, restore};
 use urd_start::new_member::{self, NewMember};
 
@@ -28,6 +31,9 @@ pub(crate) struct Args {
     /// etcd's --wal-dir, if it has one
     #[arg(long, value_name = "DIR")]
     from_wal_dir: Option<PathBuf>,
+    /// The release of etcd that last ran on that directory, such as 3.5.16
+    #[arg(long, value_name = "VERSION")]
+    from_etcd_version: Option<EtcdRelease>,
     /// The data directory to create. It must be new or empty
     #[arg(long, value_name = "DIR")]
     data_dir: PathBuf,
@@ -62,9 +68,16 @@ pub(crate) fn run(args: &Args, out: &mut impl Write) -> Result<(), Failure> {
     let store = restore::read(&source.database);
     let mut store = store.map_err(|error| ImportError::database(&source.path, error))?;
     let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    let now_unix_ns = i64::try_from(since_epoch.as_nanos()).unwrap_or(i64::MAX);
+    let settings = ReplaySettings {
+        now_unix_nanos: i64::try_from(since_epoch.as_nanos()).unwrap_or(i64::MAX),
+        release: args.from_etcd_version,
+        ..ReplaySettings::default()
+    };
     // Apply etcd's `.snap` file and its log on top of the database.
-    let report = source.replay_log_into(&mut store, now_unix_ns)?;
+    let report = source.replay_log_into(&mut store, &settings)?;
+    if report.assumed > 0 {
+        complain(&format!("warning: {ASSUMED_WARNING}"));
+    }
     history::restore(&source.database, &mut store)
         .map_err(|error| ImportError::database(&source.path, error))?;
     let member =

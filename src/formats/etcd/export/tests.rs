@@ -234,7 +234,7 @@ fn the_position_equals_that_of_the_view() {
             .map(|(key, _)| String::from_utf8(key).expect("text"))
             .collect::<Vec<_>>()
     };
-    let before = ["confState", "consistent_index", "storageVersion", "term"];
+    let before = ["confState", "consistent_index", "term"];
     assert_eq!(names(&database(&feed.store.publish())), before);
     feed.compact(3);
     let database = database(&feed.store.publish());

@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 
 use prost::Message;
 use prost::bytes::Bytes;
+use urd_base::etcd_release::{EtcdChange, EtcdRelease};
 use urd_base::limits::V2_HISTORY_EVENTS_DEFAULT;
 use urd_proto::etcdserverpb::{
     Member, MemberPromoteRequest, MemberRemoveRequest, MemberUpdateRequest,
@@ -15,16 +16,17 @@ use urd_store::auth::Caller;
 use urd_store::command::{BatchBuilder, Command, FromEtcd, MemberAdd};
 use urd_store::v2::Expiry;
 
+use super::error::{Doubt, ImportError};
 use super::members::EtcdMembers;
 use super::request::{EntryContent, Hashing};
 use crate::etcd::buckets;
 use crate::etcd::v2::request::V2Effect;
-use crate::etcd::wal::message::{ConfChange, WalEntry};
+use crate::etcd::wal::message::{ConfChange, ConfState, WalEntry};
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct EntryEffect {
     pub(super) command: Option<Command>,
-    caller: Option<Caller>,
+    pub(super) caller: Option<Caller>,
     /// By how much the entry raises v2's index by changing members or the cluster version, which
     /// etcd keeps in its v2 store.
     pub(super) v2_changes: u64,
@@ -86,7 +88,12 @@ pub(super) struct EntryDecoder {
     pub(super) now_unix_nanos: i64,
     /// The salt with which the passwords in entries are hashed.
     pub(super) salt: [u8; 8],
-    pub(super) is_before_3_5: bool,
+    /// The releases that may have written the log.
+    pub(super) releases: Vec<EtcdRelease>,
+    /// Raft's configuration as of `consistent_index`, which etcd records since 3.5.
+    pub(super) conf_state: Option<ConfState>,
+    /// Whether the v3 requests after `consistent_index` are decoded.
+    pub(super) decodes_v3: bool,
     /// Index of the last raft entry that etcd applied to its database. v3 requests up to that index
     /// are skipped.
     pub(super) consistent_index: u64,
@@ -97,12 +104,12 @@ pub(super) struct EntryDecoder {
 }
 
 impl EntryDecoder {
-    pub(super) fn decode(&mut self, entry: &WalEntry) -> Result<EntryEffect, String> {
+    pub(super) fn decode(&mut self, entry: &WalEntry) -> Result<EntryEffect, ImportError> {
         let mut effect = match entry.kind {
             WalEntry::CONF_CHANGE => self.change_members(entry)?,
             // An empty entry, which a new leader appends, changes nothing.
             _ if entry.data.is_empty() => EntryEffect::default(),
-            _ => self.decode_request(entry)?,
+            _ => self.decode_request(entry).map_err(|it| ImportError::entry(entry.index, it))?,
         };
         if !self.imports_v2_keys {
             effect.v2_changes = 0;
@@ -114,8 +121,9 @@ impl EntryDecoder {
     /// Without `hashing`, a v3 request is skipped, because etcd's database already has it.
     fn decode_request(&mut self, entry: &WalEntry) -> Result<EntryEffect, String> {
         let salt = [self.salt, entry.index.to_be_bytes()].concat();
-        let hashing = Hashing { salt: &salt, is_before_3_5: self.is_before_3_5 };
-        let hashing = (entry.index > self.consistent_index).then_some(&hashing);
+        let is_before_3_5 = self.releases.iter().all(|release| release.minor < 5);
+        let hashing = Hashing { salt: &salt, is_before_3_5 };
+        let hashing = (self.decodes_v3 && entry.index > self.consistent_index).then_some(&hashing);
         let v2_effect = match EntryContent::decode(entry.data.clone(), hashing)? {
             EntryContent::V3(command, caller) => {
                 return Ok(EntryEffect { caller, ..EntryEffect::of(command) });
@@ -146,16 +154,22 @@ impl EntryDecoder {
 
     /// Applies a raft configuration change to the tracked members, and returns its effect: none if
     /// etcd rejects the change.
-    fn change_members(&mut self, entry: &WalEntry) -> Result<EntryEffect, String> {
+    fn change_members(&mut self, entry: &WalEntry) -> Result<EntryEffect, ImportError> {
         let change = ConfChange::decode(&entry.data[..]);
-        let change = change.map_err(|_| "its membership change is not readable")?;
+        let change = change.map_err(|_| {
+            ImportError::entry(entry.index, "its membership change is not readable")
+        })?;
         let id = change.member;
         let was_known = self.members.members.contains_key(&change.member);
-        if change.kind == ConfChange::ADD_LEARNER && !self.admits_learner(id, entry.index) {
+        if change.kind == ConfChange::ADD_LEARNER && !self.admits_learner(id, entry.index)
+            || change.kind == ConfChange::ADD && !self.admits_promotion(id, entry.index)?
+        {
             return Ok(EntryEffect::default());
         }
-        let v2_changes =
-            self.members.apply_conf_change(&change).map_err(|error| error.to_string())?;
+        let v2_changes = self
+            .members
+            .apply_conf_change(&change)
+            .map_err(|it| ImportError::entry(entry.index, it))?;
         // Every accepted change raises v2's index.
         if v2_changes == 0 {
             return Ok(EntryEffect::default());
@@ -179,6 +193,20 @@ impl EntryDecoder {
             }
         };
         Ok(EntryEffect { v2_changes, ..EntryEffect::of(command) })
+    }
+
+    /// Whether etcd accepts the entry `index`, if it promotes the learner `id`.
+    fn admits_promotion(&self, id: u64, index: u64) -> Result<bool, ImportError> {
+        if !self.members.updated_learners.contains(&id) {
+            return Ok(true);
+        }
+        let promotes = |release: &EtcdRelease| release.has(EtcdChange::PromotesUpdatedLearners);
+        match &self.conf_state {
+            _ if !self.releases.iter().any(promotes) => Ok(false),
+            Some(applied) if index <= self.consistent_index => Ok(applied.voters.contains(&id)),
+            _ if self.releases.iter().all(promotes) => Ok(true),
+            _ => Err(ImportError::UnknownOutcome { index, doubt: Doubt::Release }),
+        }
     }
 
     /// Whether etcd accepts the entry `index`, which adds the learner `id`. The first learner

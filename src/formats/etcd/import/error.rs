@@ -1,9 +1,10 @@
 //! Why an etcd's data cannot be imported.
 
 use std::path::{Path, PathBuf};
-use urd_store::Damage;
 
 use thiserror::Error;
+use urd_base::etcd_release::EtcdRelease;
+use urd_store::Damage;
 
 use crate::etcd::{self, EtcdFileError, snap, v2, wal};
 
@@ -56,6 +57,32 @@ pub enum ImportError {
     V2(#[from] v2::MalformedV2),
     #[error("entry {index} of the log: {reason}")]
     Entry { index: u64, reason: String },
+    #[error("cannot replay entry {index} of the log as etcd applied it: {doubt}")]
+    UnknownOutcome { index: u64, doubt: Doubt },
+    #[error(
+        "--from-etcd-version is {given}, but the data belongs to a cluster of etcd 3.{minor}: give what `etcd --version` \
+         prints on this member"
+    )]
+    OtherRelease { given: EtcdRelease, minor: u32 },
+}
+
+/// etcd 3.4 records its position in the log only together with a change.
+const LET_ETCD_APPLY: &str = "Start etcd again, stop its clients, disarm any alarms, put one key, and stop etcd with SIGTERM";
+
+/// Why the result of an entry that is not in etcd's database cannot be reproduced.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
+pub enum Doubt {
+    #[error(
+        "its result depends on the patch release, which etcd's files do not record. Add --from-etcd-version with what \
+         `etcd --version` prints on this member"
+    )]
+    Release,
+    #[error(
+        "an alarm was raised, during which etcd 3.4 and 3.5 sometimes skip their checks. {LET_ETCD_APPLY}"
+    )]
+    Alarm,
+    #[error("this release accepts a request that later ones reject as invalid. {LET_ETCD_APPLY}")]
+    Unsupported,
 }
 
 impl ImportError {
@@ -75,6 +102,8 @@ impl ImportError {
             | Self::Io { .. }
             | Self::NoLog(_)
             | Self::OtherCluster { .. }
+            | Self::UnknownOutcome { .. }
+            | Self::OtherRelease { .. }
             | Self::Log(wal::EtcdWalError::Io { .. } | wal::EtcdWalError::Missing(_))
             | Self::Snapshot(snap::SnapFileError::Io { .. }) => false,
             Self::Database { source, .. } => !matches!(

@@ -10,13 +10,16 @@ use urd_store::v2::EventNode;
 
 use super::request::{Attributes, MemberAttributesSet};
 use crate::etcd::buckets::EtcdMember;
-use crate::etcd::wal::message::ConfChange;
+use crate::etcd::wal::message::{ConfChange, ConfState};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct EtcdMembers {
     pub members: BTreeMap<u64, EtcdMember>,
     /// Ids of removed members. Later configuration changes that name them are ignored.
     pub removed: BTreeSet<u64>,
+    /// Learners whose peer URLs were updated. Some releases then record them as voters, although
+    /// they stay learners in raft, and refuse to promote them.
+    pub updated_learners: BTreeSet<u64>,
 }
 
 /// The JSON in the context of a raft configuration change.
@@ -54,6 +57,18 @@ impl EtcdMembers {
             member.is_learner = stored.is_learner;
         }
         Ok(())
+    }
+
+    /// Corrects the members' records by raft's configuration, which is what etcd obeys.
+    pub(super) fn take_roles_from(&mut self, conf_state: &ConfState) {
+        for member in self.members.values_mut() {
+            if conf_state.learners.contains(&member.id) && !member.is_learner {
+                member.is_learner = true;
+                self.updated_learners.insert(member.id);
+            } else if conf_state.voters.contains(&member.id) {
+                member.is_learner = false;
+            }
+        }
     }
 
     /// Sets a member's name and client URLs, and returns the member. `None` if it is unknown.
@@ -99,9 +114,11 @@ impl EtcdMembers {
         match (change.kind, known) {
             (ConfChange::ADD, Some(known)) if is_promotion && known.is_learner => {
                 known.is_learner = false;
+                self.updated_learners.remove(&id);
             }
             (ConfChange::UPDATE, Some(known)) if !is_url_taken => {
-                known.peer_urls = member.peer_urls
+                known.peer_urls = member.peer_urls;
+                self.updated_learners.extend(known.is_learner.then_some(id));
             }
             (ConfChange::ADD | ConfChange::ADD_LEARNER, None) if !is_url_taken && !is_promotion => {
                 self.members.insert(id, EtcdMember { id, ..member });

@@ -13,19 +13,20 @@
 //! term, and then the highest index ([`ReplayReport::last`]).
 //!
 //! - [`source`]: finds and opens the files. `replay`: applies them to a store.
-//! - [`request`]: the log's requests. `effect`: their effects on a store. [`members`]: the members,
-//!   as the log changes them.
+//! - [`request`]: the log's requests. `outcome`: whether etcd accepted them. `effect`: their effects
+//!   on a store. [`members`]: the members, as the log changes them.
 
 mod effect;
 mod error;
 pub(crate) mod members;
+mod outcome;
 mod replay;
 pub(crate) mod request;
 pub(crate) mod source;
 
 pub use effect::to_member_message;
-pub use error::ImportError;
-pub use replay::{Continuation, Replay, ReplayReport};
+pub use error::{Doubt, ImportError};
+pub use replay::{ASSUMED_WARNING, Continuation, Replay, ReplayReport, ReplaySettings};
 pub use source::EtcdFiles;
 
 #[cfg(test)]

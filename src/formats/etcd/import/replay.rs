@@ -1,22 +1,30 @@
 //! Applies a member's `.snap` file and log to a store that has the content of its database.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
 
 use prost::bytes::Bytes;
+use urd_base::etcd_release::EtcdRelease;
 use urd_base::ids::{Index, MemberId, Term};
 use urd_base::limits::RECEIVED_NUMBER_MAX;
 use urd_store::Store;
+use urd_store::auth::Caller;
 use urd_store::command::{Batch, Command};
 use urd_store::v2::{Counts, EventNode};
 
 use super::effect::{EntryDecoder, EntryEffect, LearnerLimit, to_member_message};
 use super::error::ImportError;
 use super::members::EtcdMembers;
+use super::outcome::{LoggedRequest, Outcome};
 use crate::etcd::buckets::EtcdMember;
 use crate::etcd::snap::EtcdRaftSnapshot;
 use crate::etcd::v2::{MalformedV2, NodeSpace, V2Contents};
 use crate::etcd::wal::EtcdLog;
-use crate::etcd::wal::message::{HardState, Position, WalEntry};
+use crate::etcd::wal::message::{ConfState, HardState, Position, WalEntry};
+
+/// For a replay with [`ReplayReport::assumed`] requests.
+pub const ASSUMED_WARNING: &str = "without --from-etcd-version, applied requests from etcd's log that only older patch \
+    releases accept; they change only keys that their users may write";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ReplayReport {
@@ -26,6 +34,28 @@ pub struct ReplayReport {
     pub entries: u64,
     /// The last entry of the log.
     pub last: Position,
+    /// The number of requests that were applied although newer patch releases reject them.
+    pub assumed: u64,
+}
+
+/// What a replay needs to know besides etcd's files.
+#[derive(Clone, Copy, Debug)]
+pub struct ReplaySettings {
+    /// Only sets the remaining TTLs that v2's events show: keys keep their expiry times.
+    pub now_unix_nanos: i64,
+    /// The release that last ran on the files, if it is known.
+    pub release: Option<EtcdRelease>,
+    /// The shortest TTL that etcd granted in seconds, which follows from its election timeout.
+    pub lease_ttl_min: i64,
+    /// `--max-learners`.
+    pub learners_max: u64,
+}
+
+/// etcd's default flags.
+impl Default for ReplaySettings {
+    fn default() -> Self {
+        Self { now_unix_nanos: 0, release: None, lease_ttl_min: 2, learners_max: 1 }
+    }
 }
 
 /// The log and `.snap` file of an etcd member, to be applied on top of its database.
@@ -42,9 +72,10 @@ pub struct Replay<'a> {
     /// The members listed in etcd's bbolt database. Left empty if the `.snap` file or the WAL gives
     /// the whole membership.
     pub known_members: Vec<EtcdMember>,
-    /// Whether the member is known to have run etcd 3.4 or earlier, which hashes even an empty
-    /// password, unlike later releases.
-    pub is_before_3_5: bool,
+    /// Raft's configuration in the database, if etcd keeps it current there.
+    pub conf_state: Option<ConfState>,
+    /// The minor versions of etcd that may have written the log.
+    pub minors: RangeInclusive<u32>,
 }
 
 /// The settings of [`Replay::resume`], with which Urd takes over an etcd member's data and its
@@ -54,6 +85,8 @@ pub(super) struct Resumption {
     /// Whether to import v2's keys and index from etcd's `.snap` file and WAL. If false, the
     /// store's v2 data stay unchanged.
     pub(super) imports_v2_keys: bool,
+    /// Whether to apply v3 requests. That needs a store with the content of etcd's database.
+    pub(super) applies_v3: bool,
     pub(super) learner_limit: LearnerLimit,
     /// The removed members in etcd's bbolt database. Left empty if the `.snap` file or the WAL
     /// gives the whole membership.
@@ -67,17 +100,30 @@ pub struct Continuation {
     /// The entries of etcd's log that were not applied to the store, converted to Urd's format,
     /// each with its index and term.
     pub tail: Vec<(Position, Bytes)>,
+    /// As in [`ReplayReport`].
+    pub assumed: u64,
 }
 
 impl<'a> Replay<'a> {
+    /// The replay of a log from an unknown release, onto an empty database.
+    pub fn of_log(log: &'a EtcdLog, snapshot: Option<EtcdRaftSnapshot>) -> Self {
+        Self {
+            log,
+            begin: snapshot.as_ref().map_or(0, |snapshot| snapshot.position.index),
+            snapshot,
+            consistent_index: 0,
+            known_members: Vec::new(),
+            conf_state: None,
+            minors: EtcdRelease::SUPPORTED_MINORS,
+        }
+    }
+
     /// Loads v2's keys from the `.snap` file, whose index is `self.begin`, and applies all later
     /// entries of etcd's WAL to `store`, which already has the content of etcd's bbolt database.
-    /// `now_unix_nanos` only sets the remaining TTLs that v2's events show: keys keep their expiry
-    /// times.
     pub fn apply(
         self,
         store: &mut Store,
-        now_unix_nanos: i64,
+        settings: &ReplaySettings,
     ) -> Result<ReplayReport, ImportError> {
         let entries = self.entries_to_replay()?;
         // The report names the last entry, by which operators find the member with the newest data.
@@ -86,15 +132,16 @@ impl<'a> Replay<'a> {
         let term = self.log.term(self.begin).unwrap_or(self.log.state.term);
         let before = Position { index: self.begin, term };
         let last = entries.last().map_or(before, |it| Position { index: it.index, term: it.term });
-        let mut import = self.begin_import(store, now_unix_nanos, None)?;
+        let mut import = self.begin_import(settings, store, None)?;
         for entry in entries {
-            import.apply(entry)?;
+            import.apply(store, entry)?;
         }
-        import.store.publish();
+        store.publish();
         Ok(ReplayReport {
             members: import.decoder.members.members,
             entries: import.v3_entries,
             last,
+            assumed: import.assumed,
         })
     }
 
@@ -104,7 +151,7 @@ impl<'a> Replay<'a> {
     pub(super) fn resume(
         self,
         store: &mut Store,
-        now_unix_nanos: i64,
+        settings: &ReplaySettings,
         resumption: Resumption,
     ) -> Result<Continuation, ImportError> {
         let entries = self.entries_to_replay()?;
@@ -116,24 +163,27 @@ impl<'a> Replay<'a> {
         let (to_apply, tail) = entries.split_at(last_to_apply.map_or(0, |position| position + 1));
         let index = to_apply.last().map_or(self.begin, |entry| entry.index);
         let term = self.term_at(index)?;
-        let mut import = self.begin_import(store, now_unix_nanos, Some(resumption))?;
+        let mut import = self.begin_import(settings, store, Some(resumption))?;
         for entry in to_apply {
-            import.apply(entry)?;
+            import.apply(store, entry)?;
         }
 
-        let EtcdMembers { members, removed } = &import.decoder.members;
+        let EtcdMembers { members, removed, .. } = &import.decoder.members;
         // `removed` may also have ids from etcd's database. If the replay has one as a member, the
         // replay wins.
         let removed: Vec<_> =
             removed.iter().filter(|id| !members.contains_key(id)).map(|id| MemberId(*id)).collect();
         let members: Vec<_> = members.values().map(to_member_message).collect();
-        import.store.continue_cluster(&members, &removed, Index(index), Term(term))?;
+        store.continue_cluster(&members, &removed, Index(index), Term(term))?;
 
+        // Whether etcd accepts a request depends on the entries before it, committed or not.
+        let mut scratch = store.scratch_copy().map_err(|it| ImportError::entry(index, it))?;
         let tail = tail.iter().map(|entry| {
-            let batch = import.decode(entry)?.into_batch_after_index(entry.index - 1);
+            let batch = import.apply(&mut scratch, entry)?.into_batch_after_index(entry.index - 1);
             Ok((Position { index: entry.index, term: entry.term }, batch))
         });
-        Ok(Continuation { state, tail: tail.collect::<Result<_, ImportError>>()? })
+        let tail = tail.collect::<Result<_, ImportError>>()?;
+        Ok(Continuation { state, tail, assumed: import.assumed })
     }
 
     /// The raft hard state with which the etcd member would restart, and the index and term of its
@@ -187,83 +237,103 @@ impl<'a> Replay<'a> {
     /// new cluster.
     fn begin_import(
         self,
+        settings: &ReplaySettings,
         store: &mut Store,
-        now_unix_nanos: i64,
         resumption: Option<Resumption>,
-    ) -> Result<Import<'_>, ImportError> {
-        let Self { log, snapshot, consistent_index, known_members, is_before_3_5, .. } = self;
-        let (imports_v2_keys, learner_limit, removed) = match resumption {
-            Some(it) => (it.imports_v2_keys, Some(it.learner_limit), it.known_removed),
-            // A new cluster gets all of v2's keys, and does not keep etcd's members.
-            None => (true, None, BTreeSet::new()),
+    ) -> Result<Import, ImportError> {
+        let Self { log, snapshot, consistent_index, known_members, conf_state, minors, .. } = self;
+        let releases = match settings.release {
+            // A member can be one minor version ahead of its cluster.
+            Some(given) if !(*minors.start()..=minors.end() + 1).contains(&given.minor) => {
+                return Err(ImportError::OtherRelease { given, minor: *minors.start() });
+            }
+            Some(given) => vec![given],
+            None => EtcdRelease::representatives(minors),
         };
-        let members = EtcdMembers { removed, ..EtcdMembers::default() };
-        // All members must compute the same password hashes, so the salt is the cluster id.
-        let salt = log.owner.cluster.to_be_bytes();
+        let is_new_cluster = resumption.is_none();
+        let (imports_v2_keys, decodes_v3, learner_limit, removed) = match resumption {
+            Some(it) => {
+                (it.imports_v2_keys, it.applies_v3, Some(it.learner_limit), it.known_removed)
+            }
+            // A new cluster gets all of v2's keys, and does not keep etcd's members.
+            None => (true, true, None, BTreeSet::new()),
+        };
         let decoder = EntryDecoder {
-            members,
-            now_unix_nanos,
-            salt,
-            is_before_3_5,
+            members: EtcdMembers { removed, ..EtcdMembers::default() },
+            now_unix_nanos: settings.now_unix_nanos,
+            // All members must compute the same password hashes, so the salt is the cluster id.
+            salt: log.owner.cluster.to_be_bytes(),
+            releases,
+            conf_state,
+            decodes_v3,
             consistent_index,
             imports_v2_keys,
             learner_limit,
         };
-        let mut import = Import { store, decoder, v3_entries: 0 };
-        match snapshot {
-            Some(snapshot) => import.load_v2(&snapshot.data)?,
+        let lease_ttl_min = settings.lease_ttl_min;
+        let mut import =
+            Import { decoder, is_new_cluster, lease_ttl_min, v3_entries: 0, assumed: 0 };
+        match &snapshot {
+            Some(snapshot) => import.load_v2(store, &snapshot.data)?,
             // Without a `.snap` file, v2's store begins empty.
             None if imports_v2_keys => {
-                import.store.v2_importer().begin(0, Counts::default())?;
+                store.v2_importer().begin(0, Counts::default())?;
             }
             None => {}
         }
+        let EntryDecoder { members, conf_state, .. } = &mut import.decoder;
         for member in known_members {
-            import.decoder.members.members.entry(member.id).or_insert(member);
+            members.members.entry(member.id).or_insert(member);
+        }
+        if let Some(roles) = snapshot.as_ref().map(|it| &it.conf_state).or(conf_state.as_ref()) {
+            members.take_roles_from(roles);
         }
         Ok(import)
     }
 }
 
-/// A store into which etcd's log is being replayed.
-struct Import<'a> {
-    store: &'a mut Store,
+/// The state of a replay, apart from its store.
+struct Import {
     decoder: EntryDecoder,
+    /// Whether all members of Urd get their data from this one replay.
+    is_new_cluster: bool,
+    lease_ttl_min: i64,
     v3_entries: u64,
+    assumed: u64,
 }
 
-impl Import<'_> {
+impl Import {
     /// Loads v2's keys, events and members from the JSON of a `.snap` file.
-    fn load_v2(&mut self, json: &[u8]) -> Result<(), ImportError> {
+    fn load_v2(&mut self, store: &mut Store, json: &[u8]) -> Result<(), ImportError> {
         let V2Contents { index, events, counts: request_counts, root } =
             V2Contents::read(json).map_err(ImportError::V2)?;
         if self.decoder.imports_v2_keys {
             // Each added event raises v2's index by one, so begin that far below the final index.
             // `begin` returns false if the index is too large.
             let index_before_events = index.saturating_sub(events.len() as u64);
-            if !self.store.v2_importer().begin(index_before_events, request_counts)? {
+            if !store.v2_importer().begin(index_before_events, request_counts)? {
                 return Err(ImportError::V2(MalformedV2::new(format!("its index is {index}"))));
             }
             for event in events {
                 // `None` is a change that clients cannot see. `refresh`: it only renewed a TTL,
                 // which the store records separately.
                 let (event, refresh) = event.map_or((None, false), |(event, it)| (Some(event), it));
-                self.store.v2_importer().add_event(event, refresh)?;
+                store.v2_importer().add_event(event, refresh)?;
             }
         }
-        root.read("/", &mut |node| self.import_node(node))
+        root.read("/", &mut |node| self.import_node(store, node))
     }
 
     /// Imports a node of etcd's v2 store. Keys, users and roles go to Urd's store; etcd's own nodes
     /// update the tracked members.
-    fn import_node(&mut self, node: EventNode) -> Result<(), ImportError> {
+    fn import_node(&mut self, store: &mut Store, node: EventNode) -> Result<(), ImportError> {
         match NodeSpace::of(&node.key) {
             Some(NodeSpace::Store(path)) if path.is_root() || !self.decoder.imports_v2_keys => {
                 Ok(())
             }
             Some(NodeSpace::Store(path)) => {
                 let key = path.as_str().to_owned();
-                if self.store.v2_importer().put_node(&EventNode { key, ..node })? {
+                if store.v2_importer().put_node(&EventNode { key, ..node })? {
                     return Ok(());
                 }
                 Err(ImportError::V2(MalformedV2::new(format!(
@@ -279,17 +349,13 @@ impl Import<'_> {
         }
     }
 
-    fn decode(&mut self, entry: &WalEntry) -> Result<EntryEffect, ImportError> {
-        self.decoder.decode(entry).map_err(|reason| ImportError::entry(entry.index, reason))
-    }
-
-    /// The store rejects the same requests as etcd did. A membership change only raises v2's index
-    /// here, and leaves the store's members alone.
-    fn apply(&mut self, entry: &WalEntry) -> Result<(), ImportError> {
-        let effect = self.decode(entry)?;
+    /// Applies an entry as etcd did, and returns an effect that does the same in Urd's log. A
+    /// membership change only raises v2's index here, and leaves the store's members alone.
+    fn apply(&mut self, store: &mut Store, entry: &WalEntry) -> Result<EntryEffect, ImportError> {
+        let mut effect = self.decoder.decode(entry)?;
         match &effect.command {
-            Some(Command::V2(request)) => drop(self.store.v2_importer().apply(request)?),
-            Some(Command::V2Expiry(expiry)) => self.store.v2_importer().expire(expiry)?,
+            Some(Command::V2(request)) => drop(store.v2_importer().apply(request)?),
+            Some(Command::V2Expiry(expiry)) => store.v2_importer().expire(expiry)?,
             None
             | Some(
                 Command::MemberAdd(_)
@@ -300,17 +366,49 @@ impl Import<'_> {
             ) => {
                 // A hidden event only raises v2's index.
                 for _ in 0..effect.v2_changes {
-                    self.store.v2_importer().add_event(None, false)?;
+                    store.v2_importer().add_event(None, false)?;
                 }
             }
-            Some(_) => {
-                let applied = self.store.applied();
-                let batch = Batch::decode(effect.into_batch_after_index(applied.0))
+            Some(command) => {
+                effect.command = self.accepted(store, command, effect.caller.as_ref(), entry)?;
+                // The store would check the real caller by the rules of etcd's newest release.
+                effect.caller = store.auth().root_caller().filter(|_| effect.command.is_some());
+                let applied = store.applied();
+                let batch = Batch::decode(effect.clone().into_batch_after_index(applied.0))
                     .map_err(|error| ImportError::entry(entry.index, error))?;
-                self.store.apply(applied.next(), self.store.term(), &batch)?;
+                store.apply(applied.next(), store.term(), &batch)?;
                 self.v3_entries += 1;
             }
         }
-        Ok(())
+        Ok(effect)
+    }
+
+    /// The command with the effect that a v3 request had in etcd. `None` if etcd rejected it.
+    fn accepted(
+        &mut self,
+        store: &Store,
+        command: &Command,
+        caller: Option<&Caller>,
+        entry: &WalEntry,
+    ) -> Result<Option<Command>, ImportError> {
+        let had_peers = self.decoder.members.members.len() > 1;
+        let request = LoggedRequest { store, command, caller, had_peers };
+        let is_only_copy = self.is_new_cluster || !had_peers;
+        let mut command = match request.outcome(&self.decoder.releases, is_only_copy)? {
+            Outcome::Rejected => return Ok(None),
+            Outcome::Accepted(command) => command,
+            Outcome::Assumed(command) => {
+                self.assumed += 1;
+                command
+            }
+            Outcome::Unknown(doubt) => {
+                return Err(ImportError::UnknownOutcome { index: entry.index, doubt });
+            }
+        };
+        // etcd raises a short TTL when it applies the entry, so its log has the requested one.
+        if let Command::LeaseGrant(grant) = &mut command {
+            grant.ttl = grant.ttl.max(self.lease_ttl_min);
+        }
+        Ok(Some(command))
     }
 }

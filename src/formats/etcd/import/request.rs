@@ -1,6 +1,4 @@
 //! Decodes requests of etcd's v3 API in the log into commands of Urd's store.
-//!
-//! The store rejects what etcd rejects: permissions count as of the entry, not as of the request.
 
 use std::sync::Arc;
 
@@ -21,9 +19,6 @@ use urd_store::command::{Command, LeaseCheckpoints};
 
 use crate::etcd::v2::request::EtcdV2Request;
 
-/// The shortest TTL that etcd grants with its default election timeout, in seconds. Shorter ones in
-/// the log are raised.
-const TTL_MIN: i64 = 2;
 /// The cost of a bcrypt hash that etcd makes by default.
 const BCRYPT_COST: u32 = 10;
 /// A base64 decoder that, like Go's, ignores the unused bits of the last character.
@@ -203,12 +198,7 @@ impl Internal {
             .or(self.delete_range.map(Command::DeleteRange))
             .or(txn.map_err(|error| error.to_string())?.map(Command::Txn))
             .or(self.compaction.map(Command::Compaction));
-        let lease_command = self.lease_grant.map(|request| {
-            // etcd raises a TTL that is too short when it applies the entry, so its log has the
-            // requested one.
-            let ttl = request.ttl.max(TTL_MIN);
-            Command::LeaseGrant(LeaseGrantRequest { ttl, ..request })
-        });
+        let lease_command = self.lease_grant.map(Command::LeaseGrant);
         let lease_command = lease_command.or(self.lease_revoke.map(Command::LeaseRevoke));
         let lease_command = lease_command.or(self.lease_checkpoint.map(|request| {
             // `EntryEffect::into_batch_after_index` sets `as_of`.

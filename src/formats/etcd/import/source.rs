@@ -3,26 +3,30 @@
 use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::io;
+use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 
+use serde::Deserialize;
+use urd_base::etcd_release::EtcdRelease;
 use urd_base::ids::MemberId;
 use urd_store::Store;
+use urd_store::members::Members;
 
 use super::effect::LearnerLimit;
 use super::error::ImportError;
-use super::replay::{Continuation, Replay, ReplayReport, Resumption};
+use super::replay::{Continuation, Replay, ReplayReport, ReplaySettings, Resumption};
 use crate::etcd::bolt::read::{BucketReader, Database};
 use crate::etcd::buckets::{self, EtcdMember, cluster, meta};
 use crate::etcd::snap::{self, EtcdRaftSnapshot};
-use crate::etcd::wal::message::{HardState, Position};
+use crate::etcd::wal::message::{ConfState, HardState, Position};
 use crate::etcd::wal::{EtcdLog, EtcdWalError};
 use crate::etcd::{EtcdFileError, Unreadable, restore};
 
 /// The first version of etcd without the v2 API. From then on, a log that lacks its first entries
 /// needs no `.snap` file.
-const FIRST_WITHOUT_V2: (u64, u64) = (3, 6);
+const FIRST_WITHOUT_V2: (u32, u32) = (3, 6);
 /// The cluster version of a database that records none.
-const NO_VERSION: (u64, u64) = (0, 0);
+const NO_VERSION: (u32, u32) = (0, 0);
 
 /// The database, log and `.snap` file of a stopped etcd member, opened and checked against each
 /// other.
@@ -138,28 +142,42 @@ impl EtcdFiles {
     }
 
     /// Applies etcd's `.snap` file and whole log to `store`, into which etcd's database must
-    /// already be imported. `now_unix_nanos` only sets the remaining TTLs that v2's events show:
-    /// keys keep their expiry times.
+    /// already be imported.
     pub fn replay_log_into(
         &self,
         store: &mut Store,
-        now_unix_nanos: i64,
+        settings: &ReplaySettings,
     ) -> Result<ReplayReport, ImportError> {
         // The database must list the member that wrote the log. The closure accepts no other member
         // in its place.
         self.check_same_cluster(|_| false)?;
-        self.replay()?.apply(store, now_unix_nanos)
+        self.replay()?.apply(store, settings)
     }
 
     /// Prepares `store`, which must already have etcd's database, to replace this member in its
     /// cluster: adds the committed entries, the members and the raft position. Returns the hard
-    /// state and the remaining entries. `learners_max` is `--max-learners`, and `now_unix_nanos` is
-    /// as in [`EtcdFiles::replay_log_into`].
+    /// state and the remaining entries.
     pub fn resume(
         &self,
         store: &mut Store,
-        now_unix_nanos: i64,
-        learners_max: u64,
+        settings: &ReplaySettings,
+    ) -> Result<Continuation, ImportError> {
+        self.resume_with(store, settings, /* applies_v3 */ true)
+    }
+
+    /// The members with which etcd would start. They come from the `.snap` file and the log if
+    /// possible, because etcd 3.4 and 3.5 do not keep those in the database current.
+    pub fn members(&self, settings: &ReplaySettings) -> Result<Members, ImportError> {
+        let mut store = Store::new();
+        self.resume_with(&mut store, settings, /* applies_v3 */ false)?;
+        Ok(store.members().clone())
+    }
+
+    fn resume_with(
+        &self,
+        store: &mut Store,
+        settings: &ReplaySettings,
+        applies_v3: bool,
     ) -> Result<Continuation, ImportError> {
         let removed = self.member_ids(&[buckets::MEMBERS_REMOVED])?;
         let accepted = self.member_ids(&[buckets::MEMBERS, buckets::MEMBERS_REMOVED])?;
@@ -172,14 +190,15 @@ impl EtcdFiles {
             // Ignore the v2 store of etcd 3.6 and later: it is made anew for each `.snap` file, so
             // members' v2 indexes differ.
             imports_v2_keys: !self.is_3_6_or_later()? && !is_urd_backup,
-            learner_limit: LearnerLimit { max: learners_max, accepted },
+            applies_v3,
+            learner_limit: LearnerLimit { max: settings.learners_max, accepted },
             known_removed: if self.takes_members_from_database() {
                 removed
             } else {
                 BTreeSet::new()
             },
         };
-        let continuation = self.replay()?.resume(store, now_unix_nanos, resumption)?;
+        let continuation = self.replay()?.resume(store, settings, resumption)?;
         // etcd's database and log are of one cluster if a member id in the database also occurs in
         // the replayed log. That proves nothing if the replay took its members from the database.
         let is_in_log = |id| store.members().get(id).is_some() || store.members().is_removed(id);
@@ -232,7 +251,8 @@ impl EtcdFiles {
             } else {
                 Vec::new()
             },
-            is_before_3_5: self.is_before_3_5()?,
+            conf_state: self.conf_state()?,
+            minors: self.minors()?,
         })
     }
 
@@ -277,19 +297,48 @@ impl EtcdFiles {
         Ok(self.cluster_version()? >= FIRST_WITHOUT_V2)
     }
 
-    /// Whether the member ran etcd 3.4 or earlier; false without a cluster version. A member
-    /// upgraded to 3.5 may still have cluster version 3.4, and is recognized by the key `term` in
-    /// its database's bucket `meta`.
-    fn is_before_3_5(&self) -> Result<bool, ImportError> {
-        let has_term = self.read_value(buckets::META, meta::TERM)?.is_some();
-        Ok(!has_term && ((3, 0)..(3, 5)).contains(&self.cluster_version()?))
+    /// The minor versions that the member may have run.
+    fn minors(&self) -> Result<RangeInclusive<u32>, ImportError> {
+        let minor = match self.cluster_version()? {
+            // A member that was upgraded to 3.5 may still have cluster version 3.4.
+            (3, 4) if self.has_current_raft_state()? => return Ok(4..=5),
+            (3, minor) => minor,
+            _ => return Ok(EtcdRelease::SUPPORTED_MINORS),
+        };
+        Ok(minor..=minor)
+    }
+
+    /// Whether the database has the term and raft's configuration as of its consistent index. etcd
+    /// 3.4 writes neither, and leaves those of a revert as they are.
+    fn has_current_raft_state(&self) -> Result<bool, ImportError> {
+        let term = self.read_value(buckets::META, meta::TERM)?.and_then(buckets::number);
+        Ok(term.is_some() && term == self.log.term(self.consistent_index))
+    }
+
+    fn conf_state(&self) -> Result<Option<ConfState>, ImportError> {
+        #[derive(Default, Deserialize)]
+        #[serde(default)]
+        struct Json {
+            voters: Vec<u64>,
+            learners: Vec<u64>,
+        }
+        if !self.has_current_raft_state()? {
+            return Ok(None);
+        }
+        let json = self.read_value(buckets::META, meta::CONF_STATE)?.unwrap_or_default();
+        let parsed = serde_json::from_slice(json).ok();
+        Ok(parsed.map(|Json { voters, learners }| ConfState {
+            voters,
+            learners,
+            auto_leave: false,
+        }))
     }
 
     /// The major and minor number of the cluster version. `NO_VERSION` if the database has none.
-    fn cluster_version(&self) -> Result<(u64, u64), ImportError> {
+    fn cluster_version(&self) -> Result<(u32, u32), ImportError> {
         let version = self.read_value(buckets::CLUSTER, cluster::VERSION)?;
         let version = version.and_then(|text| std::str::from_utf8(text).ok()).unwrap_or_default();
-        let mut numbers = version.split('.').map_while(|number| number.parse::<u64>().ok());
+        let mut numbers = version.split('.').map_while(|number| number.parse::<u32>().ok());
         Ok((numbers.next().unwrap_or(0), numbers.next().unwrap_or(0)))
     }
 

@@ -5,7 +5,7 @@
 //! corrected checksums, damage is an error, or at the end of the log and cut off.
 
 use prost::Message;
-use urd_formats::etcd::import::Replay;
+use urd_formats::etcd::import::{Replay, ReplaySettings};
 use urd_formats::etcd::snap::{EtcdRaftSnapshot, SnapFile};
 use urd_formats::etcd::v2;
 use urd_formats::etcd::v2::request::EtcdV2Request;
@@ -38,7 +38,7 @@ pub fn target() -> FileTarget<Vec<EditedFile>> {
     let position = Position { index: log.state.commit, term: 1 };
     let data = v2::write::store(&store.view(), &[], true).expect("the files are sound");
     let conf_state = ConfState { voters: vec![OWNER.member], ..ConfState::default() };
-    let snap = EtcdRaftSnapshot { position, data: data.into() }.encode(conf_state);
+    let snap = EtcdRaftSnapshot { position, conf_state, data: data.into() }.encode();
     let snap = EditedFile { name: SNAP.to_owned(), bytes: snap };
     let sets = vec![
         vec![named(0, 0, first), named(1, 9, second.clone())],
@@ -97,16 +97,8 @@ fn import(
     snapshot: Option<EtcdRaftSnapshot>,
     store: &mut Store,
 ) -> Result<usize, urd_formats::etcd::import::ImportError> {
-    let begin = snapshot.as_ref().map_or(0, |snapshot| snapshot.position.index);
-    let replay = Replay {
-        log,
-        snapshot,
-        begin,
-        consistent_index: 0,
-        known_members: Vec::new(),
-        is_before_3_5: false,
-    };
-    replay.apply(store, NOW).map(|report| report.entries as usize)
+    let settings = ReplaySettings { now_unix_nanos: NOW, ..ReplaySettings::default() };
+    Replay::of_log(log, snapshot).apply(store, &settings).map(|report| report.entries as usize)
 }
 
 /// Returns two files of a log with all kinds of requests.

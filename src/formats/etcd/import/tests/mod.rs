@@ -1,5 +1,7 @@
 //! Applies logs of etcd to a store.
 
+mod releases;
+
 use std::collections::BTreeSet;
 
 use prost::Message;
@@ -14,7 +16,7 @@ use urd_store::v2::V2Path;
 
 use super::effect::LearnerLimit;
 use super::replay::Resumption;
-use super::{Continuation, ImportError, Replay, ReplayReport};
+use super::{Continuation, ImportError, Replay, ReplayReport, ReplaySettings};
 use crate::etcd::v2::request::EtcdV2Request;
 use crate::etcd::wal::EtcdLog;
 use crate::etcd::wal::message::{ConfChange, ConfState, HardState, Owner, Position, WalEntry};
@@ -66,12 +68,10 @@ fn apply_as(
     consistent_index: u64,
     is_before_3_5: bool,
 ) -> Result<(Store, ReplayReport), ImportError> {
-    let snapshot = None;
-    let begin = 0;
-    let known_members = Vec::new();
     let mut store = Store::new();
-    let replay = Replay { log, snapshot, begin, consistent_index, known_members, is_before_3_5 };
-    let report = replay.apply(&mut store, 0)?;
+    let minors = if is_before_3_5 { 4..=4 } else { 5..=7 };
+    let replay = Replay { consistent_index, minors, ..Replay::of_log(log, None) };
+    let report = replay.apply(&mut store, &ReplaySettings::default())?;
     assert_eq!(store.check(), []);
     Ok((store, report))
 }
@@ -110,28 +110,29 @@ fn a_log_that_ends_with_its_snapshot_has_the_term_of_that_snapshot() {
     // The member has campaigned in vain.
     writer.state(HardState { term: 5, vote: 1, commit: 100 });
     let log = EtcdLog::read(vec![(file_name(0, 0), writer.finish().into())]).unwrap();
-    let replay = Replay {
-        log: &log,
-        snapshot: None,
-        begin: 100,
-        consistent_index: 100,
-        known_members: Vec::new(),
-        is_before_3_5: false,
-    };
-    assert_eq!(replay.apply(&mut Store::new(), 0).unwrap().last, last);
+    let replay = Replay { begin: 100, consistent_index: 100, ..Replay::of_log(&log, None) };
+    assert_eq!(replay.apply(&mut Store::new(), &ReplaySettings::default()).unwrap().last, last);
 }
 
 fn resume(log: &EtcdLog, consistent_index: u64, accepted: &[u64]) -> (Store, Continuation) {
-    let snapshot = None;
-    let known_members = Vec::new();
-    let is_before_3_5 = false;
-    let replay = Replay { log, snapshot, begin: 0, consistent_index, known_members, is_before_3_5 };
-    let learner_limit = LearnerLimit { max: 1, accepted: accepted.iter().copied().collect() };
-    let resumption =
-        Resumption { imports_v2_keys: true, learner_limit, known_removed: BTreeSet::new() };
+    let replay = Replay { consistent_index, ..Replay::of_log(log, None) };
+    resume_with(replay, &ReplaySettings::default(), accepted).unwrap()
+}
+
+fn resume_with(
+    replay: Replay<'_>,
+    settings: &ReplaySettings,
+    accepted: &[u64],
+) -> Result<(Store, Continuation), ImportError> {
+    let resumption = Resumption {
+        imports_v2_keys: true,
+        applies_v3: true,
+        learner_limit: LearnerLimit { max: 1, accepted: accepted.iter().copied().collect() },
+        known_removed: BTreeSet::new(),
+    };
     let mut store = Store::new();
-    let continuation = replay.resume(&mut store, 0, resumption).unwrap();
-    (store, continuation)
+    let continuation = replay.resume(&mut store, settings, resumption)?;
+    Ok((store, continuation))
 }
 
 /// A log with these entries from index 1 on: term, kind and data.
@@ -178,7 +179,7 @@ fn translated_entries_have_the_same_result_as_committed_ones() {
     ];
     let results = (1..=entries.len() as u64).map(|commit| {
         let log = log_of(&entries, HardState { term: 2, vote: 1, commit });
-        let (mut store, Continuation { state, tail }) = resume(&log, 0, &[]);
+        let (mut store, Continuation { state, tail, .. }) = resume(&log, 0, &[]);
         assert_eq!(state, HardState { term: 3, vote: 0, commit }, "the last entry has a new term");
         assert!(store.applied().0 <= commit && store.applied().0 + tail.len() as u64 == 15);
         for (at, batch) in tail {

@@ -1,0 +1,172 @@
+//! Decides whether etcd accepted a v3 request in its log.
+//!
+//! etcd logs a request first and checks it when it applies the entry, and its releases check
+//! different things. Another member may have etcd's result in its database, so a replay must reach
+//! the same one. etcd's files show only the minor version. Unless the operator names the release,
+//! all releases that may have written the log are tried, and they must agree.
+
+use urd_base::etcd_release::{EtcdChange, EtcdRelease};
+use urd_proto::etcdserverpb::request_op::Request as Op;
+use urd_proto::etcdserverpb::{AlarmType, RangeRequest, RequestOp, TxnRequest};
+use urd_store::auth::{self, AuthRequest, Caller};
+use urd_store::command::Command;
+use urd_store::command_rules::Growth;
+use urd_store::{Checked, Store, validate};
+
+use super::error::Doubt;
+
+/// The releases that differ from the newest one only by accepting more transactions, all of which
+/// change only keys that their caller may write.
+const CHECKS_ONLY_WRITES: EtcdRelease = EtcdRelease { minor: 5, patch: 29 };
+
+#[derive(Clone, Debug, PartialEq)]
+pub(super) enum Outcome {
+    Rejected,
+    /// The request has passed etcd's checks, and `root` may run this command in its place.
+    Accepted(Command),
+    /// Only some of the possible releases accept the request. It is applied, because a client may
+    /// have been told so, and no other member can have another result.
+    Assumed(Command),
+    Unknown(Doubt),
+}
+
+/// A request, and the state in which etcd applied it.
+pub(super) struct LoggedRequest<'a> {
+    pub(super) store: &'a Store,
+    pub(super) command: &'a Command,
+    pub(super) caller: Option<&'a Caller>,
+    /// Whether etcd's cluster had more than one member.
+    pub(super) had_peers: bool,
+}
+
+impl LoggedRequest<'_> {
+    /// `is_only_copy`: no other member continues with its own result of this request.
+    pub(super) fn outcome(&self, releases: &[EtcdRelease], is_only_copy: bool) -> Checked<Outcome> {
+        let mut outcomes = Vec::new();
+        for release in releases {
+            outcomes.push(self.outcome_in(*release)?);
+        }
+        outcomes.dedup();
+        if outcomes.len() == 1 {
+            return Ok(outcomes.remove(0));
+        }
+        if is_only_copy && let Outcome::Accepted(command) = self.outcome_in(CHECKS_ONLY_WRITES)? {
+            return Ok(Outcome::Assumed(command));
+        }
+        Ok(Outcome::Unknown(Doubt::Release))
+    }
+
+    fn outcome_in(&self, release: EtcdRelease) -> Checked<Outcome> {
+        let mut command = self.command.clone();
+        if let Command::Txn(txn) = &mut command
+            && self.had_peers
+            && !release.has(EtcdChange::ReadsOnAllMembers)
+        {
+            for branch in [&mut txn.success, &mut txn.failure] {
+                branch.retain(|op| !matches!(op.request, Some(Op::RequestRange(_))));
+            }
+        }
+        let has_no_space = self.store.has_alarm(AlarmType::Nospace);
+        let is_corrupt = self.store.has_alarm(AlarmType::Corrupt);
+        if has_no_space && grows(&command, release.has(EtcdChange::LimitsNestedPuts)) {
+            return Ok(Outcome::Rejected);
+        }
+        if is_corrupt && command.rules().is_blocked_by_corruption
+            || !self.is_permitted(&command, release)?
+        {
+            let may_be_unchecked =
+                (has_no_space || is_corrupt) && !release.has(EtcdChange::KeepsChecksUnderAlarms);
+            return Ok(if may_be_unchecked {
+                Outcome::Unknown(Doubt::Alarm)
+            } else {
+                Outcome::Rejected
+            });
+        }
+        if has_no_space && grows(&command, true) {
+            return Ok(Outcome::Unknown(Doubt::Unsupported));
+        }
+        match &mut command {
+            Command::Txn(txn) => keep_only_reads_that_can_fail(txn),
+            Command::LeaseGrant(grant) if validate::lease_grant(grant).is_err() => {
+                return Ok(Outcome::Rejected);
+            }
+            Command::Auth(AuthRequest::RoleGrantPermission(grant))
+                if !release.has(EtcdChange::ValidatesPermissions)
+                    && grant
+                        .perm
+                        .as_ref()
+                        .is_some_and(|it| !auth::is_valid_range(&it.key, &it.range_end)) =>
+            {
+                return Ok(Outcome::Unknown(Doubt::Unsupported));
+            }
+            _ => {}
+        }
+        Ok(Outcome::Accepted(command))
+    }
+
+    fn is_permitted(&self, command: &Command, release: EtcdRelease) -> Checked<bool> {
+        let auth_revision = self.store.auth().revision();
+        let permitted = match command {
+            _ if !self.store.auth().is_enabled() => return Ok(true),
+            Command::Txn(txn) => {
+                let mut checked = txn.clone();
+                keep_only_checked_parts(&mut checked, release);
+                self.store.permit(self.caller, &Command::Txn(checked))?
+            }
+            Command::LeaseRevoke(_) if !release.has(EtcdChange::RootRevokesAnyLease) => {
+                self.store.permit(self.caller.filter(|it| it.revision >= auth_revision), command)?
+            }
+            _ => self.store.permit(self.caller, command)?,
+        };
+        Ok(permitted.is_ok())
+    }
+}
+
+fn grows(command: &Command, counts_nested_puts: bool) -> bool {
+    match command.rules().growth {
+        Growth::Txn(txn) if !counts_nested_puts => {
+            let mut ops = txn.success.iter().chain(&txn.failure);
+            ops.any(|op| matches!(op.request, Some(Op::RequestPut(_))))
+        }
+        growth => growth.is_possible(),
+    }
+}
+
+/// Calls `keep` with each operation of both branches, and removes those that it rejects.
+fn retain_operations(txn: &mut TxnRequest, mut keep: impl FnMut(&mut Op) -> bool) {
+    for branch in [&mut txn.success, &mut txn.failure] {
+        branch.retain_mut(|RequestOp { request }| request.as_mut().is_some_and(&mut keep));
+    }
+}
+
+fn keep_only_checked_parts(txn: &mut TxnRequest, release: EtcdRelease) {
+    retain_operations(txn, |op| match op {
+        Op::RequestTxn(_) if !release.has(EtcdChange::ChecksNestedTxns) => false,
+        Op::RequestTxn(nested) => {
+            keep_only_checked_parts(nested, release);
+            true
+        }
+        Op::RequestPut(put) if !release.has(EtcdChange::ChecksTxnPuts) => {
+            (put.prev_kv, put.lease) = (false, 0);
+            true
+        }
+        _ => true,
+    });
+}
+
+/// Nobody waits for the response, so a read matters only if its revision fails the transaction.
+/// This also drops the invalid sort options that etcd 3.4 and 3.5 accept.
+fn keep_only_reads_that_can_fail(txn: &mut TxnRequest) {
+    retain_operations(txn, |op| match op {
+        Op::RequestRange(range) => {
+            let (key, revision) = (range.key.clone(), range.revision);
+            *range = RangeRequest { key, revision, ..RangeRequest::default() };
+            revision != 0
+        }
+        Op::RequestTxn(nested) => {
+            keep_only_reads_that_can_fail(nested);
+            true
+        }
+        _ => true,
+    });
+}
