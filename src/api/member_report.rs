@@ -137,9 +137,7 @@ pub struct HealthReport {
     pub archive_needs_name: bool,
     #[prost(bool, tag = "15")]
     pub awaits_checkpoint: bool,
-    /// On the disk of the data directory. It is measured only during a migration.
-    #[prost(uint64, optional, tag = "16")]
-    pub free_bytes: Option<u64>,
+    // Release 0.4.0 sends its free disk space with the tag 16.
 }
 
 impl HealthReport {

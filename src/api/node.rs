@@ -82,6 +82,10 @@ pub trait Tasks: StateAccess {
         self.spawn(task(Rc::clone(self)));
     }
     fn sleep(&self, duration: Duration) -> impl Future<Output = ()> + 'static;
+    /// The monotonic clock.
+    fn now(&self) -> Instant;
+    /// Differs among processes, but is not secret.
+    fn random_number(&self) -> u64;
     fn unix_nanoseconds(&self) -> i64;
     fn unix_seconds(&self) -> u64 {
         u64::try_from(self.unix_nanoseconds() / 1_000_000_000).unwrap_or_default()

@@ -8,6 +8,7 @@ use urd_rpc::method::Method;
 use urd_rpc::status::{Code, Status};
 
 use crate::node::StateAccess;
+use crate::v3::migration;
 
 /// Why requests and probes fail.
 pub(super) const REASON: &str = "authentication is disabled, so a member with --initial-root-password-file serves no client. \
@@ -17,6 +18,11 @@ pub(super) const REASON: &str = "authentication is disabled, so a member with --
 #[inline]
 pub(super) fn is_unmet<N: StateAccess>(node: &N) -> bool {
     node.state().limits.requires_auth && !node.is_auth_enabled()
+}
+
+/// Whether authentication is still to come, so that nobody may be taken for root meanwhile.
+pub(super) fn awaits_users<N: StateAccess>(node: &N) -> bool {
+    is_unmet(node) || migration::awaits_etcd_users(node)
 }
 
 /// These methods show no data, and let an operator see why a migration has not copied the users.

@@ -60,15 +60,13 @@ use tokio::runtime;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::LocalSet;
 use tonic::{Status, Streaming};
-use urd_base::error::Rejected;
 use urd_base::ids::LeaseId;
 use urd_base::url::Url;
 use urd_proto::etcdserverpb::{
-    AuthenticateRequest, AuthenticateResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
-    LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, StatusResponse,
+    LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
+    StatusResponse,
 };
 
-use self::call::AUTHENTICATE;
 pub use self::call::Metadata;
 use self::endpoints::{ClientRole, Endpoints, KEEP_ALIVE, ServerPolicy, TargetLink, has_no_leader};
 pub use self::endpoints::{EndpointError, StartError, UNREACHABLE};
@@ -195,23 +193,6 @@ impl Client {
         Box::pin(self.run_on_thread(move |endpoints| async move {
             endpoints.connection(deadline).await.map(drop)
         }))
-    }
-
-    /// Whether authentication is enabled, as of a linearizable read. Tries a login without a name,
-    /// which works with any etcd.
-    pub async fn is_auth_enabled(&self) -> Result<bool, Status> {
-        let login = self.unary(AUTHENTICATE, AuthenticateRequest::default());
-        let status = match login.await {
-            Ok(AuthenticateResponse { .. }) => return Ok(true),
-            Err(status) => status,
-        };
-        match Rejected::from_text(status.message()) {
-            Some(Rejected::AuthNotEnabled) => Ok(false),
-            // A refusal of the empty name shows that authentication is enabled. Any other error
-            // shows nothing.
-            Some(Rejected::AuthFailed | Rejected::NoPasswordUser) => Ok(true),
-            _ => Err(status),
-        }
     }
 
     /// The granted and the remaining TTL of each lease, in the order of `ids`. The granted TTL is 0

@@ -25,6 +25,8 @@ use urd_shard::table::ShardTable;
 use urd_start::{PreparedMember, RunError};
 use urd_system::{SystemError, memory_limit};
 
+use crate::tasks::source_link;
+
 /// Also starts the threads of the audit log and the tracer.
 pub fn member_shared(member: &PreparedMember) -> Result<MemberShared, RunError> {
     let PreparedMember { config, cpus, .. } = member;
@@ -50,7 +52,7 @@ pub fn member_shared(member: &PreparedMember) -> Result<MemberShared, RunError> 
         metrics,
         monitors,
         console,
-        migration: Arc::new(Migration::new(member.migration_client.clone())),
+        migration: Arc::new(Migration::new(member.migration_client.clone().map(source_link::over))),
         defragmentations: Arc::default(),
         compaction_hashes: CompactionHashes::default(),
         on_damage: Arc::new(move |damage| restarter.restart_after_failed_read(damage)),

@@ -62,7 +62,7 @@ async fn permitted_reports<N: ApiNode>(
     request: &Request<Bytes>,
 ) -> Result<Vec<Reported>, String> {
     const NO_USERS: &str = "it does not have the cluster's users yet";
-    if v3::migration::awaits_etcd_users(&**node) || required_auth::is_unmet(&**node) {
+    if required_auth::awaits_users(&**node) {
         return Err(NO_USERS.to_owned());
     }
     let needs_login = node.is_auth_enabled();

@@ -15,7 +15,7 @@ use urd_rpc::responses::{method_not_allowed, text, with_status};
 
 use super::user::{CallerRank, rank_by_local_state};
 use crate::node::{HostUpkeep, LogAccess, MaintenanceAccess, linearizable};
-use crate::{required_auth, v2, v3};
+use crate::{required_auth, v2};
 
 pub(super) const PATH: &str = "/config/local/log";
 
@@ -51,9 +51,7 @@ async fn is_root<N: LogAccess>(
     client: &ClientInfo,
     request: &Request<Bytes>,
 ) -> Result<bool, Status> {
-    // Nobody is root while authentication is still to come: from a migration, or from
-    // `--initial-root-password-file`.
-    if v3::migration::awaits_etcd_users(&**node) || required_auth::is_unmet(&**node) {
+    if required_auth::awaits_users(&**node) {
         return Ok(false);
     }
     if !node.is_auth_enabled() {

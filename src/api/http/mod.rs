@@ -25,7 +25,7 @@ use urd_rpc::scope::{NOT_READY_TEXT, Scope};
 use urd_rpc::status::Status;
 
 use super::node::ApiNode;
-use super::{console, required_auth, v2, v3};
+use super::{console, required_auth, v2};
 
 pub async fn serve<N: ApiNode>(
     node: &Rc<N>,
@@ -91,7 +91,7 @@ async fn serve_clients<N: ApiNode>(
     } else if limits.v2 && v2::is_v2_path(path) {
         if required_auth::is_unmet(&**node) {
             v2_unavailable(&required_auth::unmet_error())
-        } else if v3::migration::awaits_etcd_users(&**node) {
+        } else if required_auth::awaits_users(&**node) {
             v2_unavailable(&Unavailable::Incomplete.into())
         } else {
             serve_v2(node, client, &mut request).await

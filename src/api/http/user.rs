@@ -89,7 +89,7 @@ pub(crate) async fn caller_rank<N: LogAccess>(
     node: &Rc<N>,
     request: &Request<Bytes>,
 ) -> CallerRank {
-    if v3::migration::awaits_etcd_users(&**node) || required_auth::is_unmet(&**node) {
+    if required_auth::awaits_users(&**node) {
         return CallerRank::Nobody;
     }
     if !node.is_auth_enabled() {

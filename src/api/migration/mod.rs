@@ -1,7 +1,10 @@
-//! Migration from a running etcd: copies its data and every later change. [`mod@urd_client`] has
-//! the connection.
+//! Migration from a running etcd or Urd: copies its data and every later change.
+//!
+//! Nothing here has a socket, a file or a clock of its own. They come through [`source`] and the
+//! [`replicator`]'s host, so the simulator runs this code between two simulated clusters.
 
 pub mod replicator;
+pub mod source;
 mod state;
 pub mod watchers;
 

@@ -7,9 +7,10 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::watch;
 use urd_base::ids::Revision;
-use urd_client::Client;
 use urd_store::View;
 use urd_store::migration::{Divergence, Phase};
+
+use crate::migration::source::SourceClient;
 
 /// How long the migration's status shows an error in copying: longer than the pause before a retry
 /// (5 s) plus the retry (7 s).
@@ -18,7 +19,7 @@ const FAILURE_AGE_MAX: Duration = Duration::from_secs(15);
 /// A member's state of the migration from etcd. All shards share it.
 #[derive(Default)]
 pub struct Migration {
-    client: Option<Client>,
+    client: Option<SourceClient>,
     is_on: AtomicBool,
     /// Id of etcd's cluster. 0: not known yet.
     source_cluster_id: AtomicU64,
@@ -27,8 +28,6 @@ pub struct Migration {
     /// This member's last error in copying from etcd.
     failure: watch::Sender<Option<Failure>>,
     source_fault: watch::Sender<Option<SourceFault>>,
-    /// Measured by the replicator's thread, because a shard must not wait for the disk.
-    free_bytes: watch::Sender<Option<u64>>,
     progress: watch::Sender<MigrationProgress>,
     is_aborted: watch::Sender<bool>,
 }
@@ -80,7 +79,7 @@ impl Migration {
     /// Creates the initial state. With a `client` for the source etcd, it starts as `Copying`, so
     /// that no client can write to the empty cluster before the migration begins.
     #[must_use]
-    pub fn new(client: Option<Client>) -> Migration {
+    pub fn new(client: Option<SourceClient>) -> Migration {
         let phase = client.is_some().then_some(Phase::Copying);
         let progress =
             watch::Sender::new(MigrationProgress { phase, ..MigrationProgress::default() });
@@ -94,7 +93,7 @@ impl Migration {
     }
 
     /// The connection to etcd. `None` without `--migrate-from`.
-    pub fn client(&self) -> Option<&Client> {
+    pub fn client(&self) -> Option<&SourceClient> {
         self.client.as_ref()
     }
 
@@ -116,8 +115,8 @@ impl Migration {
     }
 
     /// Records a failed copy attempt for `urdctl migrate status`.
-    pub fn record_failure(&self, text: String, fault: Option<SourceFault>) {
-        self.failure.send_replace(Some(Failure { time: Instant::now(), text, fault }));
+    pub fn record_failure(&self, time: Instant, text: String, fault: Option<SourceFault>) {
+        self.failure.send_replace(Some(Failure { time, text, fault }));
     }
 
     pub fn clear_failure(&self) {
@@ -126,28 +125,20 @@ impl Migration {
 
     /// The last error in copying from etcd, unless it is older than `FAILURE_AGE_MAX`. Only the
     /// leader has one.
-    pub fn recent_failure(&self) -> Option<String> {
-        Some(self.unexpired_failure()?.text)
+    pub fn recent_failure(&self, now: Instant) -> Option<String> {
+        Some(self.unexpired_failure(now)?.text)
     }
 
-    fn unexpired_failure(&self) -> Option<Failure> {
-        self.failure.borrow().clone().filter(|it| it.time.elapsed() < FAILURE_AGE_MAX)
+    fn unexpired_failure(&self, now: Instant) -> Option<Failure> {
+        self.failure.borrow().clone().filter(|it| now - it.time < FAILURE_AGE_MAX)
     }
 
-    pub fn record_free_bytes(&self, bytes: u64) {
-        self.free_bytes.send_replace(Some(bytes));
-    }
-
-    pub fn free_bytes(&self) -> Option<u64> {
-        self.free_bytes.borrow().filter(|_| self.is_on())
-    }
-
-    pub fn source_fault(&self) -> Option<SourceFault> {
+    pub fn source_fault(&self, now: Instant) -> Option<SourceFault> {
         self.progress()
             .has_diverged
             .then_some(SourceFault::Diverged)
             .or(*self.source_fault.borrow())
-            .or_else(|| self.unexpired_failure()?.fault)
+            .or_else(|| self.unexpired_failure(now)?.fault)
     }
 
     pub(crate) fn replace_source_fault(&self, fault: Option<SourceFault>) -> Option<SourceFault> {
@@ -182,10 +173,12 @@ impl Migration {
         is_aborted.wait_for(|it| *it).await.expect("invariant: the sender is borrowed");
     }
 
-    /// Updates the progress from a published view, and wakes the waiting calls. Only needed if the
-    /// view has a migration record, or while [`Migration::is_on`].
+    /// Updates the progress from a published view, and wakes the waiting calls.
     pub fn update_progress(&self, view: &View) {
         let migration_record = view.migration_record();
+        if migration_record.is_none() && !self.is_on() {
+            return;
+        }
         // After the migration, the hold on etcd's leases still names that cluster, which is asked
         // when they expire.
         let cluster_id = migration_record
@@ -196,7 +189,7 @@ impl Migration {
         {
             // Accept only the etcd cluster with which the migration began: `--migrate-from` may
             // name another one by now.
-            client.stay_with(cluster_id);
+            client.link().stay_with(cluster_id);
         }
         let phase = match migration_record {
             Some(migration_record) => Some(migration_record.phase()),

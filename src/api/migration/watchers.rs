@@ -1,15 +1,16 @@
 //! Counts the watchers at etcd. Only the metrics of its members have that number.
 
-use urd_client::Client;
 use urd_proto::urdpb::Watchers;
+
+use crate::migration::source::SourceClient;
 
 const WATCHERS: &str = "etcd_debugging_mvcc_watcher_total";
 const STREAMS: &str = "etcd_debugging_mvcc_watch_stream_total";
 
 /// Reads the number of watchers from the metrics of each etcd endpoint in `--migrate-from`. Takes
 /// up to two seconds.
-pub async fn count(client: &Client) -> Vec<Watchers> {
-    let pages = client.get_each("/metrics").await.into_iter();
+pub async fn count(client: &SourceClient) -> Vec<Watchers> {
+    let pages = client.link().metrics().await.into_iter();
     let counts =
         pages.map(|(endpoint, page)| match page.and_then(|page| parse_watch_gauges(&page)) {
             Ok(gauges) => Watchers { endpoint, ..gauges },

@@ -3,7 +3,7 @@
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use prost::Message as _;
@@ -84,6 +84,14 @@ impl<H: ShardHost> Tasks for Shard<H> {
 
     fn sleep(&self, duration: Duration) -> impl Future<Output = ()> + 'static {
         self.host.sleep(duration)
+    }
+
+    fn now(&self) -> Instant {
+        self.host.now()
+    }
+
+    fn random_number(&self) -> u64 {
+        self.lease_requests.new_lease_ids.borrow_mut().draw()
     }
 
     fn unix_nanoseconds(&self) -> i64 {
@@ -214,7 +222,7 @@ impl<H: ShardHost> LeaderAccess for Shard<H> {
 
     /// A random positive id: 0 means no lease.
     fn random_lease_id(&self) -> LeaseId {
-        let id = self.lease_requests.new_lease_ids.borrow_mut().draw() & i64::MAX as u64;
+        let id = self.random_number() & i64::MAX as u64;
         LeaseId(id.max(1) as i64)
     }
 

@@ -41,7 +41,7 @@ use super::queue::{
 };
 use super::requests::decode;
 use super::stalls::StallGuard;
-use super::waits::until_leaderless_or_migration_aborted;
+use super::waits::until_unable_to_serve;
 use crate::node::{ApiNode, Tasks, until_stopped};
 
 /// The errors of a caller without valid credentials or permission.
@@ -261,7 +261,7 @@ pub(super) fn observe<N: ApiNode>(
         // The first future to finish gives the final status, or `None` if the client has gone.
         let client_gone =
             after(poll_fn(|context| stream.borrow_mut().poll_cancelled(context)), None);
-        let must_end = until_leaderless_or_migration_aborted(&*node, needs_leader);
+        let must_end = until_unable_to_serve(&*node, needs_leader);
         let reporting = async {
             let Err(final_status) =
                 report_leaders(&agent, &prefix_of(&name), &stream, &share).await;

@@ -30,7 +30,7 @@ use urd_store::View;
 use super::access;
 use super::migration::renewal;
 use super::requests::decode;
-use super::waits::until_leaderless_or_migration_aborted;
+use super::waits::until_unable_to_serve;
 use crate::memory::Charge;
 use crate::node::{LeaderAccess, fail_if_damaged, until_stopped};
 use crate::required_auth;
@@ -55,7 +55,7 @@ pub fn keep_alive<N: LeaderAccess>(
         is_input_closed: false,
     };
     node.spawn_with(|node| async move {
-        let must_end = until_leaderless_or_migration_aborted(&*node, needs_leader);
+        let must_end = until_unable_to_serve(&*node, needs_leader);
         let serving = or(must_end, poll_fn(|context| keep_alives.poll_serve(context)));
         let end = until_stopped(node.until_draining(), serving).await;
         if let Some(status) = end {

@@ -68,30 +68,10 @@ pub fn dispatch<N: ApiNode>(node: &Rc<N>, mut call: Call) {
     if required_auth::is_unmet(&**node) && !required_auth::is_exempt(call.method) {
         return call.reply.fail(required_auth::unmet_error());
     }
-    // Until a migration has copied etcd's users, only etcd can check the caller.
-    if migration::awaits_etcd_users(&**node) {
-        return migration::admit(node, call, serve);
-    }
-    if node.is_auth_enabled() {
-        access::admit(node, call, serve);
-    } else if node.state().migration.is_on() {
-        // The etcd that this cluster follows may have enabled authentication just now.
-        migration::admit_anonymous(node, call, serve);
-    } else {
-        serve_here(node, call);
-    }
-}
-
-/// Passes a call to its service or, during a migration, possibly to etcd.
-fn serve<N: ApiNode>(node: &Rc<N>, call: Call) {
-    if !node.state().migration.is_on() {
-        return serve_here(node, call);
-    }
-    if migration::is_for_etcd(call.method, &call.message) {
-        // If the migration ends before etcd has the call, it comes back here.
-        migration::forward_call(node, call, serve);
-    } else if migration::lacks_data(&**node, call.method) {
-        call.reply.fail(Unavailable::Incomplete.into());
+    if node.state().migration.is_on() {
+        migration::dispatch(node, call);
+    } else if node.is_auth_enabled() {
+        access::admit(node, call, serve_here);
     } else {
         serve_here(node, call);
     }
@@ -104,7 +84,7 @@ fn serve_here<N: ApiNode>(node: &Rc<N>, call: Call) {
         QueueAgent::new(
             node,
             credentials,
-            Routes { authenticating: dispatch, already_authenticated: serve },
+            Routes { authenticating: dispatch, already_authenticated: migration::serve },
         )
     };
     match method {

@@ -18,7 +18,7 @@ const VERSION_CHECKS: u32 = 100;
 
 /// Waits for a reason to end a stream: a lost leader if `needs_leader`, or an aborted migration.
 /// Always yields `Some` status.
-pub(super) async fn until_leaderless_or_migration_aborted<N: LeaderAccess>(
+pub(super) async fn until_unable_to_serve<N: LeaderAccess>(
     node: &N,
     needs_leader: bool,
 ) -> Option<Status> {

@@ -235,13 +235,10 @@ impl World for ServerWorld {
                 &shared.on_damage,
             );
         }
-        let is_migrating = view.migration_record().is_some() || shared.migration.is_on();
         // Under memory pressure the store's pages may not be cached, so the shards read on other
         // threads.
         shared.publication.store(published, self.inbox.prefetcher.is_under_pressure());
-        if is_migrating {
-            shared.migration.update_progress(&shared.publication.load().view);
-        }
+        shared.migration.update_progress(&shared.publication.load().view);
         if current.sheds_clients != previous.sheds_clients {
             post_to_all(&self.ports, || ToShard::Shed(current.sheds_clients));
         }

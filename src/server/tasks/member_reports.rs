@@ -192,8 +192,7 @@ fn health_report(shared: &MemberShared) -> HealthReport {
         archive_interval_seconds: startup.archive_interval.unwrap_or_default().as_secs(),
         forces_new_cluster: startup.forces_new_cluster,
         awaits_checkpoint: published.awaits_checkpoint && !published.is_disk_full,
-        source_fault: shared.migration.source_fault().map(Into::into),
-        free_bytes: shared.migration.free_bytes(),
+        source_fault: shared.migration.source_fault(Instant::now()).map(Into::into),
         archive_needs_name: metrics.archive.needs_name.load(Relaxed),
     }
 }

@@ -12,5 +12,6 @@ pub mod root_password;
 mod sampling;
 mod scrubber;
 mod slow_reader;
+pub mod source_link;
 pub mod spawn;
 mod warnings;

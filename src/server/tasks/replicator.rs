@@ -1,30 +1,32 @@
 //! Runs the migration's [`replicator`] on its own thread. It reads the published view, and proposes
 //! through the shard on the log shard's executor.
 
+use std::fs;
+use std::io::{self, Write};
 use std::path::PathBuf;
 use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::SystemTime;
+use std::time::{Duration, Instant, SystemTime};
 
 use bytes::Bytes;
 use futures_lite::future::or;
-use prost::Message;
 use tokio::sync::{mpsc, oneshot};
-use urd_api::member_report::Reported;
-use urd_api::migration::SourceFault;
-use urd_api::migration::replicator::{self, MigratingMember};
+use urd_api::migration::Migration;
+use urd_api::migration::replicator::{self, MigratingMember, MigrationMeasurement, SnapshotFiles};
+use urd_api::migration::source::SourceClient;
 use urd_api::node::Tasks;
+use urd_base::files::{create_private, remove_if_present, sync_path};
 use urd_base::ids::Term;
 use urd_base::limits::REQUEST_BYTES_MAX;
 use urd_base::race::after;
-use urd_client::Client;
+use urd_formats::etcd::bolt::read::Database;
+use urd_formats::etcd::{EtcdFileError, snapshot};
 use urd_rpc::reply::callback;
 use urd_shard::{MemberShared, ServerShard};
 use urd_store::View;
 use urd_store::command::CommandKind;
-use urd_store::migration::{MigrationRequest, Step};
 use urd_system::clock::unix_seconds;
 
 type Outcome = Result<(), String>;
@@ -38,6 +40,7 @@ struct Proposal {
 struct MemberAccess {
     shared: Arc<MemberShared>,
     proposals: mpsc::UnboundedSender<Proposal>,
+    directory: Directory,
 }
 
 impl MigratingMember for MemberAccess {
@@ -45,72 +48,115 @@ impl MigratingMember for MemberAccess {
         self.shared.publication.load().view.clone()
     }
 
-    fn report_damage(&self, damage: &urd_store::Damage) {
-        (self.shared.on_damage)(damage);
+    fn migration(&self) -> &Migration {
+        &self.shared.migration
     }
 
-    /// Having applied an entry of its own term, a leader has applied all those of earlier leaders.
+    fn files(&self) -> &impl SnapshotFiles {
+        &self.directory
+    }
+
     fn leading_term(&self) -> Option<Term> {
-        let published = self.shared.publication.load();
-        let leads = published.leader == Some(self.shared.identity.member)
-            && published.view.term() == published.term;
-        leads.then_some(published.term)
+        replicator::leading_term(&self.shared.publication.load(), self.shared.identity.member)
+    }
+
+    fn refuses_growth(&self) -> bool {
+        self.shared.publication.refuses_growth()
     }
 
     fn is_stopping(&self) -> bool {
         self.proposals.is_closed()
     }
 
-    fn propose(&self, term: Term, step: Step) -> oneshot::Receiver<Outcome> {
+    fn request_bytes_max(&self) -> usize {
+        REQUEST_BYTES_MAX
+    }
+
+    fn propose(&self, term: Term, message: Bytes) -> oneshot::Receiver<Outcome> {
         let (sender, receiver) = oneshot::channel();
-        let message = Bytes::from(MigrationRequest { step: Some(step) }.encode_to_vec());
-        if message.len() > REQUEST_BYTES_MAX {
-            let bytes = message.len();
-            let text = format!("{bytes} bytes in one request; at most {REQUEST_BYTES_MAX} fit");
-            sender.send(Err(text)).ok();
-            return receiver;
-        }
         // A failed send drops the proposal's outcome channel, which shows the caller that the
         // member is stopping.
         self.proposals.send(Proposal { term, message, outcome: sender }).ok();
         receiver
     }
 
-    fn record_failure(&self, text: String, fault: Option<SourceFault>) {
-        self.shared.metrics.migration.failures.fetch_add(1, Relaxed);
-        self.shared.migration.record_failure(text, fault);
+    fn now(&self) -> Instant {
+        Instant::now()
     }
 
-    fn record_free_bytes(&self, bytes: u64) {
-        self.shared.migration.record_free_bytes(bytes);
+    fn wall_clock(&self) -> SystemTime {
+        SystemTime::now()
     }
 
-    fn request_reports(&self) -> oneshot::Receiver<Arc<Vec<Reported>>> {
-        self.shared.console.member_reports.request_link_tests()
+    fn sleep(&self, duration: Duration) -> impl Future<Output = ()> {
+        tokio::time::sleep(duration)
     }
 
-    fn clear_failure(&self) {
-        self.shared.migration.clear_failure();
+    fn report_damage(&self, damage: &urd_store::Damage) {
+        (self.shared.on_damage)(damage);
     }
 
-    fn record_caught_up(&self, time: SystemTime) {
-        self.shared.metrics.migration.caught_up.store(unix_seconds(time), Relaxed);
+    fn measure(&self, measurement: MigrationMeasurement) {
+        use MigrationMeasurement::{CaughtUp, Failure, HeldLeases, Watchers};
+        let metrics = &self.shared.metrics.migration;
+        match measurement {
+            Failure => drop(metrics.failures.fetch_add(1, Relaxed)),
+            CaughtUp(time) => metrics.caught_up.store(unix_seconds(time), Relaxed),
+            HeldLeases(count) => metrics.held_leases.store(count as u64, Relaxed),
+            Watchers(count) => metrics.watchers.store(count, Relaxed),
+        }
+    }
+}
+
+struct Directory(PathBuf);
+
+impl SnapshotFiles for Directory {
+    fn path(&self, name: &str) -> PathBuf {
+        let path = self.0.join(name);
+        std::path::absolute(&path).unwrap_or(path)
     }
 
-    fn record_held(&self, leases: usize) {
-        self.shared.metrics.migration.held_leases.store(leases as u64, Relaxed);
+    fn list(&self) -> io::Result<Vec<(String, u64)>> {
+        // The engine deletes files of this directory at any time.
+        let describe = |entry: fs::DirEntry| {
+            Some((entry.file_name().into_string().ok()?, entry.metadata().ok()?.len()))
+        };
+        Ok(fs::read_dir(&self.0)?.flatten().filter_map(describe).collect())
     }
 
-    /// The count is signed only because protobuf's is.
-    fn record_watchers(&self, watchers: i64) {
-        self.shared.metrics.migration.watchers.store(watchers.unsigned_abs(), Relaxed);
+    fn free_bytes(&self) -> u64 {
+        urd_wal::disk::free_bytes(&self.0)
+    }
+
+    fn create(&self, name: &str) -> io::Result<impl Write> {
+        create_private(&self.0.join(name))
+    }
+
+    fn keep_as(&self, name: &str, new_name: &str) -> io::Result<()> {
+        sync_path(&self.0.join(name))?;
+        fs::rename(self.0.join(name), self.0.join(new_name))?;
+        sync_path(&self.0)
+    }
+
+    fn remove(&self, name: &str) -> io::Result<()> {
+        remove_if_present(&self.0.join(name))
+    }
+
+    async fn open_verified(&self, name: &str) -> Result<Database, EtcdFileError> {
+        let path = self.0.join(name);
+        let verification = tokio::task::spawn_blocking(move || {
+            let database = Database::open(&path)?;
+            snapshot::verify(&database).map(|()| database)
+        });
+        verification.await.map_err(io::Error::other)?
     }
 }
 
 /// Starts the replicator's thread, and proposes its steps until the member stops.
-pub async fn run(shard: Rc<ServerShard>, client: Client, snapshot_dir: PathBuf) {
+pub async fn run(shard: Rc<ServerShard>, client: SourceClient, snapshot_dir: PathBuf) {
     let (proposals, mut proposal_receiver) = mpsc::unbounded_channel();
-    let member_access = MemberAccess { shared: Arc::clone(&shard.host().shared), proposals };
+    let shared = Arc::clone(&shard.host().shared);
+    let member_access = MemberAccess { shared, proposals, directory: Directory(snapshot_dir) };
     let cpus = shard.host().shared.shards.cpus.clone();
     let thread = urd_base::thread::spawn("urd-follow", move || {
         // Ignore a failure to set the CPU affinity: the thread then shares the CPU of the executor
@@ -118,7 +164,7 @@ pub async fn run(shard: Rc<ServerShard>, client: Client, snapshot_dir: PathBuf) 
         urd_runtime::set_affinity(&cpus).ok();
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
         match runtime {
-            Ok(runtime) => runtime.block_on(replicator::run(member_access, client, snapshot_dir)),
+            Ok(runtime) => runtime.block_on(replicator::run(member_access, client)),
             Err(error) => tracing::error!(%error, "cannot follow etcd: start a runtime"),
         }
     });

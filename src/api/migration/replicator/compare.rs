@@ -14,18 +14,17 @@
 use std::collections::{BTreeMap, HashSet, VecDeque};
 use std::time::{Duration, SystemTime};
 
-use tokio::time::{Instant, sleep};
-use tonic::{Code, Status};
 use urd_base::ids::{LeaseId, Revision};
 use urd_base::limits::LEASE_TTL_MAX;
 use urd_proto::etcdserverpb as pb;
 use urd_rpc::method::Method;
+use urd_rpc::status::{Code, Status};
 use urd_store::auth::ROOT;
 use urd_store::migration::{MigratedCompaction, MigratedLease, Phase, Settled, Step};
 use urd_store::{Checked, View};
 
 use super::entries::lease_steps;
-use super::{Interruption, MigratingMember, Replicator, UntilInterrupted};
+use super::{Interruption, MigratingMember, MigrationMeasurement, Replicator, UntilInterrupted};
 
 const COMPARISON_INTERVAL: Duration = Duration::from_secs(1);
 /// How often the leader checks, between two comparisons, whether a switch waits for the last one.
@@ -48,11 +47,11 @@ impl<M: MigratingMember> Replicator<M> {
     /// The last comparison runs after etcd's writes are stopped. It proposes `Settled`, for which
     /// the switch waits.
     pub(super) async fn copy_compactions_leases_and_users(&self) -> UntilInterrupted {
-        let mut next_comparison = Instant::now();
+        let mut next_comparison = self.member.now();
         // The last copied revision, and the time of the last progress, to detect a watch that has
         // gone silent.
         let mut progress_revision = Revision(0);
-        let mut progress_time = Instant::now();
+        let mut progress_time = self.member.now();
         // Samples of (etcd's newest revision, time). Once a sample's revision is copied, report
         // "caught up as of" its time.
         let mut uncopied_samples: VecDeque<(Revision, SystemTime)> = VecDeque::new();
@@ -61,17 +60,17 @@ impl<M: MigratingMember> Replicator<M> {
             while let Some((_, time)) = uncopied_samples
                 .pop_front_if(|(revision, _)| revision.0 <= migration_record.revision)
             {
-                self.member.record_caught_up(time);
+                self.member.measure(MigrationMeasurement::CaughtUp(time));
             }
             // Clients' writes wait for the last comparison, so it repeats without a pause until it
             // succeeds.
             let is_last_comparison =
                 migration_record.phase() == Phase::Switching && !migration_record.is_settled;
-            if Instant::now() < next_comparison && !is_last_comparison {
-                sleep(SWITCH_POLL_INTERVAL).await;
+            if self.member.now() < next_comparison && !is_last_comparison {
+                self.member.sleep(SWITCH_POLL_INTERVAL).await;
                 continue;
             }
-            let comparison_time = SystemTime::now();
+            let comparison_time = self.member.wall_clock();
             // Begin with a linearizable read, so that the responding member of etcd has all leases
             // that were granted before.
             let etcd_revision = self.source_revision().await?;
@@ -83,15 +82,15 @@ impl<M: MigratingMember> Replicator<M> {
             uncopied_samples.push_back((etcd_revision, comparison_time));
             if copied_revision >= etcd_revision || copied_revision > progress_revision {
                 progress_revision = copied_revision;
-                progress_time = Instant::now();
-            } else if progress_time.elapsed() > WATCH_SILENCE_MAX {
+                progress_time = self.member.now();
+            } else if self.member.now() - progress_time > WATCH_SILENCE_MAX {
                 self.wants_fragments.set(!self.wants_fragments.get());
                 return Err(Interruption::Silent);
             }
             let lease_count = self.fail_if_damaged(granted_ttls(&self.member.view()))?.len();
             let extra_seconds = (lease_count / LEASES_PER_EXTRA_SECOND) as u64;
             next_comparison =
-                Instant::now() + COMPARISON_INTERVAL + Duration::from_secs(extra_seconds);
+                self.member.now() + COMPARISON_INTERVAL + Duration::from_secs(extra_seconds);
             // The whole comparison must lie within one switch attempt.
             let is_same_attempt =
                 is_last_comparison && self.unsettled_switch() == Some(migration_record.switches);
@@ -138,11 +137,11 @@ impl<M: MigratingMember> Replicator<M> {
     async fn update_leases(&self, is_last_comparison: bool) -> Result<bool, Interruption> {
         let local_ttls = self.fail_if_damaged(granted_ttls(&self.member.view()))?;
         let etcd_leases: pb::LeaseLeasesResponse =
-            self.client.unary(Method::LeaseLeases.path(), pb::LeaseLeasesRequest {}).await?;
+            self.client.unary(Method::LeaseLeases, pb::LeaseLeasesRequest {}).await?;
         let etcd_leases: HashSet<LeaseId> =
             etcd_leases.leases.iter().map(|lease| LeaseId(lease.id)).collect();
         let ids_to_check = self.next_leases_to_check(&local_ttls, &etcd_leases, is_last_comparison);
-        let lease_times = self.client.lease_times(ids_to_check.clone()).await?;
+        let lease_times = self.client.link().lease_times(ids_to_check.clone()).await?;
         let mut updated = Vec::new();
         let mut removed_ids = Vec::new();
         for (id, times) in ids_to_check.into_iter().zip(lease_times) {
@@ -156,7 +155,8 @@ impl<M: MigratingMember> Replicator<M> {
                 removed_ids.push(id.0);
             }
         }
-        self.propose_all(lease_steps(&updated, &removed_ids)).await?;
+        self.propose_all(lease_steps(&updated, &removed_ids, self.member.request_bytes_max()))
+            .await?;
         let leases_after = self.fail_if_damaged(granted_ttls(&self.member.view()))?;
         Ok(removed_ids.iter().all(|&id| !leases_after.contains_key(&LeaseId(id))))
     }
@@ -194,7 +194,7 @@ impl<M: MigratingMember> Replicator<M> {
         let view = self.member.view();
         let request = pb::AuthStatusRequest {};
         let status: Result<pb::AuthStatusResponse, Status> =
-            self.client.unary(Method::AuthStatus.path(), request).await;
+            self.client.unary(Method::AuthStatus, request).await;
         let is_equal = match status {
             Ok(status) => {
                 status.enabled == view.auth().is_enabled()
@@ -202,7 +202,7 @@ impl<M: MigratingMember> Replicator<M> {
             }
             // etcd 3.4 has no `AuthStatus`, so a changed password does not show. The last
             // comparison takes a snapshot in any case, if the database is small.
-            Err(status) if status.code() == Code::Unimplemented => {
+            Err(status) if status.code == Code::Unimplemented => {
                 !(is_last_comparison && self.can_compare_passwords(&view).await?)
                     && self.etcd_has_same_users(&view).await?
             }
@@ -213,7 +213,7 @@ impl<M: MigratingMember> Replicator<M> {
         }
         tracing::info!("users have changed in etcd: taking a snapshot to copy their passwords");
         let snapshot = self.download_snapshot().await?;
-        self.copy_users(&snapshot.database).await
+        self.propose_all([self.users_step(&snapshot.database)?]).await
     }
 
     /// Whether it is worth downloading a snapshot to compare password hashes.
@@ -231,16 +231,16 @@ impl<M: MigratingMember> Replicator<M> {
             return Ok(false);
         }
         let users: pb::AuthUserListResponse =
-            self.client.unary(Method::AuthUserList.path(), pb::AuthUserListRequest {}).await?;
+            self.client.unary(Method::AuthUserList, pb::AuthUserListRequest {}).await?;
         let roles: pb::AuthRoleListResponse =
-            self.client.unary(Method::AuthRoleList.path(), pb::AuthRoleListRequest {}).await?;
+            self.client.unary(Method::AuthRoleList, pb::AuthRoleListRequest {}).await?;
         if (users.users.len(), roles.roles.len()) != (auth.users().len(), auth.roles().len()) {
             return Ok(false);
         }
         for name in users.users {
             let request = pb::AuthUserGetRequest { name: name.clone() };
             let user: pb::AuthUserGetResponse =
-                self.client.unary(Method::AuthUserGet.path(), request).await?;
+                self.client.unary(Method::AuthUserGet, request).await?;
             if auth.user(&name).is_none_or(|local| local.roles() != user.roles) {
                 return Ok(false);
             }
@@ -248,7 +248,7 @@ impl<M: MigratingMember> Replicator<M> {
         for role in roles.roles {
             let request = pb::AuthRoleGetRequest { role: role.clone() };
             let etcd_role: pb::AuthRoleGetResponse =
-                self.client.unary(Method::AuthRoleGet.path(), request).await?;
+                self.client.unary(Method::AuthRoleGet, request).await?;
             // Do not compare the permissions of the role root: it has all, and etcd 3.4 lists none
             // for it.
             let is_root = role == ROOT;

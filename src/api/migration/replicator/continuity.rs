@@ -7,7 +7,6 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use tokio::time::Instant;
 use urd_base::ids::Revision;
 use urd_base::version::Feature;
 use urd_proto::etcdserverpb::{HashKvRequest, HashKvResponse, RangeRequest, RangeResponse};
@@ -67,17 +66,13 @@ impl<M: MigratingMember> Replicator<M> {
     /// again, as when it had started without its volume.
     async fn is_source_back(&self, copied: Revision) -> Result<bool, Interruption> {
         self.compare_with_source(copied).await?;
-        if Instant::now() < self.next_hash_comparison.get() {
+        if self.member.now() < self.next_hash_comparison.get() {
             return Ok(false);
         }
-        self.next_hash_comparison.set(Instant::now() + HASH_INTERVAL);
+        self.next_hash_comparison.set(self.member.now() + HASH_INTERVAL);
         let hash_at = |Revision(revision)| {
             let request = HashKvRequest { revision };
-            self.client.unary_within::<_, HashKvResponse>(
-                HASH_INTERVAL,
-                Method::HashKv.path(),
-                request,
-            )
+            self.client.unary_within::<_, HashKvResponse>(HASH_INTERVAL, Method::HashKv, request)
         };
         let source = match hash_at(copied).await {
             // etcd 3.4 hashes its compacted revision only as the newest one.
@@ -99,8 +94,7 @@ impl<M: MigratingMember> Replicator<M> {
             let keys_only = local.as_ref().is_none_or(|it| it.value.is_empty());
             let request =
                 RangeRequest { key: key.into(), revision, keys_only, ..Default::default() };
-            let found: RangeResponse = match self.client.unary(Method::Range.path(), request).await
-            {
+            let found: RangeResponse = match self.client.unary(Method::Range, request).await {
                 Err(status) if is_compacted(&status) => continue,
                 response => response?,
             };

@@ -1,19 +1,15 @@
 //! Copies a snapshot of etcd. Its database lists all changes in the order of revisions, as the
 //! store needs them.
-//!
-//! The copy continues after the last copied revision. If etcd has compacted later changes, the
-//! store is cleared first.
 
 use std::io::Write;
-use std::path::{Path, PathBuf};
+use std::time::Instant;
 
-use tokio::time::Instant;
-use urd_base::files::create_private;
+use futures_lite::StreamExt;
 use urd_base::ids::Revision;
 use urd_base::version::Feature;
 use urd_formats::etcd::bolt::read::Database;
-use urd_formats::etcd::buckets::{self, ChangeKey, refused};
-use urd_formats::etcd::{EtcdFileError, restore, snapshot};
+use urd_formats::etcd::buckets::{self, refused};
+use urd_formats::etcd::{EtcdFileError, restore};
 use urd_proto::etcdserverpb as pb;
 use urd_rpc::method::Method;
 use urd_store::KeyRecord;
@@ -23,47 +19,42 @@ use urd_store::migration::{
 use urd_store::watch::{CHANGE_COST_BYTES, for_each_change};
 
 use super::entries::{ChangeEntries, lease_steps};
-use super::{Interruption, MigratingMember, Replicator};
+use super::{Interruption, MigratingMember, Replicator, SnapshotFiles};
 
+/// The file of the one snapshot that is being downloaded or saved.
+pub(super) const TEMPORARY_FILE: &str = "etcd-snapshot.part";
 /// Approximate number of copied changes that one raft entry deletes when the copy starts again.
 const CLEARED_PER_ENTRY: usize = 10_000;
 
-/// A downloaded and verified snapshot of etcd. Dropping it removes its file.
-pub(super) struct Download {
+/// A downloaded and verified snapshot of etcd.
+pub(super) struct Download<'a, M: MigratingMember> {
     pub(super) database: Database,
-    _file: Temporary,
+    _file: Temporary<'a, M>,
 }
 
-/// The file of the one snapshot that is being downloaded or saved.
-pub(super) struct Temporary(pub(super) PathBuf);
+/// Removes the [`TEMPORARY_FILE`] when it is dropped.
+pub(super) struct Temporary<'a, M: MigratingMember>(pub(super) &'a M);
 
-impl Temporary {
-    pub(super) fn in_directory(directory: &Path) -> Self {
-        Self(directory.join("etcd-snapshot.part"))
-    }
-}
-
-impl Drop for Temporary {
+impl<M: MigratingMember> Drop for Temporary<'_, M> {
     fn drop(&mut self) {
         // If this fails, the next startup removes the file.
-        std::fs::remove_file(&self.0).ok();
+        self.0.files().remove(TEMPORARY_FILE).ok();
     }
 }
 
 impl<M: MigratingMember> Replicator<M> {
     /// Removes the downloaded snapshot that a killed process may have left.
     pub(super) fn remove_leftover(&self) {
-        drop(Temporary::in_directory(&self.directory));
+        drop(Temporary(&self.member));
     }
 
     /// Downloads and verifies a snapshot, either for a full copy or to get changed passwords.
-    pub(super) async fn download_snapshot(&self) -> Result<Download, Interruption> {
-        let removed_on_drop = Temporary::in_directory(&self.directory);
-        let path = removed_on_drop.0.clone();
-        let file_error = |error| Interruption::File { path: path.clone(), error };
-        let mut file = create_private(&path).map_err(file_error)?;
-        let request = pb::SnapshotRequest {};
-        let mut responses = self.client.server_streaming(Method::Snapshot.path(), request).await?;
+    pub(super) async fn download_snapshot(&self) -> Result<Download<'_, M>, Interruption> {
+        let files = self.member.files();
+        let removed_on_drop = Temporary(&self.member);
+        let file_error = |error| Interruption::File { path: files.path(TEMPORARY_FILE), error };
+        let mut file = files.create(TEMPORARY_FILE).map_err(file_error)?;
+        let mut responses = self.client.streaming(Method::Snapshot, pb::SnapshotRequest {}).await?;
         while let Some(response) = responses.next().await {
             let response: pb::SnapshotResponse = response?;
             file.write_all(&response.blob).map_err(file_error)?;
@@ -71,20 +62,44 @@ impl<M: MigratingMember> Replicator<M> {
         drop(file);
         // The source may have been restored or replaced in the meantime.
         self.check_and_record_source_history().await?;
-        // Hash on another thread, so that the watch that copies the keys is not delayed.
-        let verification = tokio::task::spawn_blocking(move || {
-            let database = Database::open(&path)?;
-            snapshot::verify(&database).map(|()| database)
-        });
-        let database =
-            verification.await.map_err(|error| Interruption::Refused(error.to_string()))??;
+        let database = files.open_verified(TEMPORARY_FILE).await?;
         Ok(Download { database, _file: removed_on_drop })
     }
 
-    pub(super) async fn copy_snapshot(&self, download: &Download) -> Result<(), Interruption> {
-        let begun = Instant::now();
-        let database = &download.database;
+    /// Copies the source into a store without a complete copy. An interrupted attempt is not
+    /// continued, because its snapshot may have been of other data.
+    pub(super) async fn make_first_copy(&self) -> Result<(), Interruption> {
+        let download = self.download_snapshot().await?;
+        let begun = self.member.now();
+        let steps = self.snapshot_steps(&download.database)?;
+        if self.migration_record()?.revision != 0 {
+            self.clear_copied_data().await?;
+        }
+        let mut proposals = self.proposals();
+        for step in steps {
+            proposals.add(step?).await?;
+        }
+        proposals.wait_for_all().await?;
+        self.log_end_of_copy(begun);
+        Ok(())
+    }
+
+    pub(super) fn log_end_of_copy(&self, begun: Instant) {
+        let (Revision(revision), took) = (self.member.view().revision(), self.member.now() - begun);
+        tracing::info!(revision, ?took, "copied etcd's data");
+    }
+
+    /// The steps that copy a snapshot into a cleared store.
+    pub(super) fn snapshot_steps<'a>(
+        &self,
+        database: &'a Database,
+    ) -> Result<impl Iterator<Item = Result<Step, EtcdFileError>> + use<'a, M>, Interruption> {
         let position = restore::position(database)?;
+        // A store's revision never goes back. The snapshot may be from a member that lags.
+        let copied = self.member.view().revision();
+        if position.revision < copied {
+            return Err(Interruption::Lost { found: position.revision, copied });
+        }
         // Use the compacted revision that etcd has recorded (-1: none). The snapshot's oldest
         // change does not show it, since changes from before a compaction may remain.
         let compacted = position.compacted.map_or(-1, |revision| revision.0);
@@ -95,43 +110,20 @@ impl<M: MigratingMember> Replicator<M> {
             bytes = database.database_bytes(),
             "copying a snapshot of etcd"
         );
+        let bytes_max = self.member.request_bytes_max();
         // Copy the users before the data, which their permissions protect.
-        self.copy_users(database).await?;
-        // Start over if etcd has compacted changes that an earlier attempt has not copied yet.
-        if !self.migration_record()?.can_continue_from(snapshot) {
-            self.clear_copied_data().await?;
-        }
-        let copied_revision = self.migration_record()?.revision;
-        let mut proposals = self.proposals();
-        // `Snapshot` and `Copied` mark the beginning and the end of the copy. Changes up to
-        // `copied_revision` are here already.
-        proposals.add(Step::Snapshot(snapshot)).await?;
-        proposals.add_all(lease_steps(&read_leases(database)?, /* removed_ids */ &[])).await?;
-        if let Some(changes) = database.bucket(buckets::KEY.as_bytes())? {
-            let mut entries = ChangeEntries::new(Revision(copied_revision));
-            entries.raise_source_revision(position.revision);
-            let mut first_key = Vec::new();
-            ChangeKey { main: Revision(copied_revision + 1), sub: 0, is_deletion: false }
-                .encode(&mut first_key);
-            for record in changes.entries_from(&first_key) {
-                let (key, value) = record?;
-                let Some(change) = decode_change(key, value)? else { continue };
-                entries.add(change);
-                proposals.add_all(entries.by_ref().map(Step::Changes)).await?;
-            }
-            entries.flush();
-            proposals.add_all(entries.by_ref().map(Step::Changes)).await?;
-        }
-        proposals.add(Step::Copied(Copied {})).await?;
-        proposals.wait_for_all().await?;
-        tracing::info!(revision = snapshot.revision, took = ?begun.elapsed(), "copied etcd's data");
-        Ok(())
+        let mut first_steps = vec![self.users_step(database)?, Step::Snapshot(snapshot)];
+        first_steps.extend(lease_steps(&read_leases(database)?, &[], bytes_max));
+        let mut entries = ChangeEntries::new(Revision(0), bytes_max);
+        entries.raise_source_revision(position.revision);
+        let changes = change_steps(database, entries)?;
+        Ok(first_steps.into_iter().map(Ok).chain(changes).chain([Ok(Step::Copied(Copied {}))]))
     }
 
     /// Replaces this cluster's users and roles by those in a snapshot of etcd.
-    pub(super) async fn copy_users(&self, database: &Database) -> Result<(), Interruption> {
+    pub(super) fn users_step(&self, database: &Database) -> Result<Step, EtcdFileError> {
         let (is_enabled, revision) = restore::auth(database)?;
-        let users = MigratedUsers {
+        Ok(Step::Users(MigratedUsers {
             is_enabled,
             // Auth revisions begin at 1. The store rejects 0, which means a snapshot without one.
             revision: revision.max(1),
@@ -139,8 +131,7 @@ impl<M: MigratingMember> Replicator<M> {
             roles: restore::messages(database, buckets::AUTH_ROLES)?,
             // Earlier releases do not know this flag in the migration record.
             is_marked: self.member.view().members().version().has(Feature::MigrationHold),
-        };
-        self.propose_all([Step::Users(users)]).await
+        }))
     }
 
     pub(super) fn migration_record(&self) -> Result<MigrationRecord, Interruption> {
@@ -150,7 +141,7 @@ impl<M: MigratingMember> Replicator<M> {
     /// Removes the data that this cluster has copied from etcd, by a series of raft entries. This
     /// release removes all keys at the first entry. The series is for members of earlier releases,
     /// which remove the revisions up to each entry's `up_to`.
-    pub(super) async fn clear_copied_data(&self) -> Result<(), Interruption> {
+    async fn clear_copied_data(&self) -> Result<(), Interruption> {
         let view = self.member.view();
         let mut proposals = self.proposals();
         let mut next_revision = Revision(1);
@@ -171,6 +162,28 @@ impl<M: MigratingMember> Replicator<M> {
         proposals.add(Step::Clear(Clear { up_to: 0, is_last: true })).await?;
         proposals.wait_for_all().await
     }
+}
+
+/// Reads the bucket `key` only as far as the steps are taken.
+fn change_steps(
+    database: &Database,
+    mut entries: ChangeEntries,
+) -> Result<impl Iterator<Item = Result<Step, EtcdFileError>>, EtcdFileError> {
+    let bucket = database.bucket(buckets::KEY.as_bytes())?;
+    let mut records = bucket.map(|it| it.entries()).into_iter().flatten();
+    let mut next_entry = move || loop {
+        if let Some(entry) = entries.next() {
+            return Ok(Some(entry));
+        }
+        let Some((key, value)) = records.next().transpose()? else {
+            entries.flush();
+            return Ok(entries.next());
+        };
+        if let Some(change) = decode_change(key, value)? {
+            entries.add(change);
+        }
+    };
+    Ok(std::iter::from_fn(move || next_entry().map(|it| it.map(Step::Changes)).transpose()))
 }
 
 /// Decodes a record of etcd's bucket `key` as a put or a deletion. `None` if the record has no user

@@ -7,21 +7,28 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use prost::Message;
 use urd_base::ids::Revision;
-use urd_base::limits::REQUEST_BYTES_MAX;
 use urd_store::migration::{Change, Changes, Leases, MigratedLease, Step};
 
-/// Most bytes of copied changes in one raft entry, unless a single revision is larger.
-const ENTRY_BYTES: usize = 1 << 20;
-/// Approximate size of each entry of a split revision.
-const SPLIT_ENTRY_BYTES: usize = 8 << 20;
 /// Largest encoded size of a change, without key and value.
 const CHANGE_OVERHEAD_BYTES: usize = 48;
-/// A larger change is cut into pieces. 256 bytes are left for the other fields of [`Changes`].
-const CHANGE_BYTES_MAX: usize = REQUEST_BYTES_MAX - 256;
-const LEASES_PER_ENTRY: usize = 10_000;
+/// Room in a request for the other fields of [`Changes`], and for staging it.
+const REQUEST_OVERHEAD_BYTES: usize = 256;
+/// More than the encoded size of a lease.
+const LEASE_BYTES: usize = 100;
+
+/// The size of a usual entry, if no request may be longer than `request_bytes_max`.
+const fn entry_bytes(request_bytes_max: usize) -> usize {
+    request_bytes_max / 16
+}
 
 #[derive(Debug, Default)]
 pub struct ChangeEntries {
+    /// Most bytes of changes in one entry, unless a single revision is larger.
+    entry_bytes: usize,
+    /// Approximate size of each entry of a split revision.
+    split_entry_bytes: usize,
+    /// A larger change is cut into pieces.
+    change_bytes_max: usize,
     /// The last revision that the finished entries contain in full. Each entry carries it, so that
     /// the store can detect a gap.
     last_finished_revision: Revision,
@@ -35,8 +42,11 @@ pub struct ChangeEntries {
 }
 
 impl ChangeEntries {
-    pub fn new(after: Revision) -> Self {
+    pub fn new(after: Revision, request_bytes_max: usize) -> Self {
         Self {
+            entry_bytes: entry_bytes(request_bytes_max),
+            split_entry_bytes: request_bytes_max / 2,
+            change_bytes_max: request_bytes_max - REQUEST_OVERHEAD_BYTES,
             last_finished_revision: after,
             last_added_revision: after,
             newest_etcd_revision: after,
@@ -54,7 +64,7 @@ impl ChangeEntries {
         let revision = Revision(change.revision);
         // A revision that is split must not share an entry with another revision.
         if self.last_added_revision != revision
-            && (self.parts_of_split_revision > 0 || change_bytes > CHANGE_BYTES_MAX)
+            && (self.parts_of_split_revision > 0 || change_bytes > self.change_bytes_max)
         {
             self.flush();
         }
@@ -62,18 +72,18 @@ impl ChangeEntries {
         // revision begin the next one.
         let whole_count =
             self.changes.partition_point(|earlier| earlier.revision < change.revision);
-        if self.buffered_bytes + change_bytes > ENTRY_BYTES && whole_count > 0 {
+        if self.buffered_bytes + change_bytes > self.entry_bytes && whole_count > 0 {
             let rest = self.changes.split_off(whole_count);
             self.finish_whole_entry();
             self.buffered_bytes = rest.iter().map(encoded_bytes_max).sum();
             self.changes = rest;
         }
         // A revision that is too large by itself continues in another entry.
-        if self.buffered_bytes + change_bytes > SPLIT_ENTRY_BYTES && !self.changes.is_empty() {
+        if self.buffered_bytes + change_bytes > self.split_entry_bytes && !self.changes.is_empty() {
             self.finish_continued_entry(/* piece */ Bytes::new());
         }
         self.last_added_revision = revision;
-        if change_bytes > CHANGE_BYTES_MAX {
+        if change_bytes > self.change_bytes_max {
             return self.add_pieces(change);
         }
         self.buffered_bytes += change_bytes;
@@ -86,7 +96,7 @@ impl ChangeEntries {
         let message = Changes { changes: vec![change], ..Changes::default() };
         let mut rest = Bytes::from(message.encode_to_vec());
         while !rest.is_empty() {
-            let piece = rest.split_to(rest.len().min(SPLIT_ENTRY_BYTES));
+            let piece = rest.split_to(rest.len().min(self.split_entry_bytes));
             self.finish_continued_entry(piece);
         }
     }
@@ -147,18 +157,22 @@ impl Iterator for ChangeEntries {
 pub(super) fn lease_steps(
     updated: &[MigratedLease],
     removed_ids: &[i64],
+    request_bytes_max: usize,
 ) -> impl Iterator<Item = Step> {
+    let leases_per_entry = entry_bytes(request_bytes_max).div_ceil(LEASE_BYTES);
     let updates = updated
-        .chunks(LEASES_PER_ENTRY)
+        .chunks(leases_per_entry)
         .map(|updated| Leases { set: updated.to_vec(), gone: Vec::new() });
     let removals = removed_ids
-        .chunks(LEASES_PER_ENTRY)
+        .chunks(leases_per_entry)
         .map(|removed_ids| Leases { set: Vec::new(), gone: removed_ids.to_vec() });
     updates.chain(removals).map(Step::Leases)
 }
 
 #[cfg(test)]
 mod tests {
+    use urd_base::limits::REQUEST_BYTES_MAX;
+
     use super::*;
 
     fn change(revision: i64, sub: u32, bytes: usize) -> Change {
@@ -166,7 +180,7 @@ mod tests {
     }
 
     fn entries(changes: &[(i64, u32, usize)]) -> Vec<(i64, usize, u32, bool)> {
-        let mut entries = ChangeEntries::new(Revision(4));
+        let mut entries = ChangeEntries::new(Revision(4), REQUEST_BYTES_MAX);
         for &(revision, sub, bytes) in changes {
             entries.add(change(revision, sub, bytes));
         }
@@ -177,7 +191,7 @@ mod tests {
 
     #[test]
     fn a_revision_is_in_one_entry() {
-        const HALF: usize = ENTRY_BYTES / 2;
+        const HALF: usize = entry_bytes(REQUEST_BYTES_MAX) / 2;
         assert_eq!(entries(&[]), []);
         assert_eq!(entries(&[(5, 0, 1), (5, 1, 1), (6, 0, 1)]), [(4, 3, 0, false)]);
         let cut = entries(&[(5, 0, HALF), (6, 0, 1), (6, 1, HALF), (6, 2, HALF), (7, 0, 1)]);
@@ -186,7 +200,7 @@ mod tests {
 
     #[test]
     fn a_very_large_revision_is_split() {
-        const PART: usize = SPLIT_ENTRY_BYTES - 4 * CHANGE_OVERHEAD_BYTES;
+        const PART: usize = REQUEST_BYTES_MAX / 2 - 4 * CHANGE_OVERHEAD_BYTES;
         let cut = entries(&[(5, 0, 1), (6, 0, PART), (6, 1, PART), (6, 2, 1), (7, 0, 1)]);
         let expected = [(4, 1, 0, false), (5, 1, 0, true), (5, 2, 1, false), (6, 1, 0, false)];
         assert_eq!(cut, expected);

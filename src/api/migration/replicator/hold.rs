@@ -5,15 +5,16 @@
 //! either. While etcd does not respond, no lease is released: its holder may still reach etcd.
 
 use std::collections::HashMap;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures_lite::future::or;
-use tokio::time::{Instant, sleep};
 use urd_base::ids::LeaseId;
 use urd_base::throttle::Throttle;
 use urd_store::migration::{Release, Step};
 
-use super::{Interruption, LEADER_CHECK_INTERVAL, MigratingMember, NEWEST, Replicator};
+use super::{
+    Interruption, LEADER_CHECK_INTERVAL, MigratingMember, MigrationMeasurement, NEWEST, Replicator,
+};
 use crate::migration::watchers;
 
 const EXPIRY_POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -33,15 +34,15 @@ impl<M: MigratingMember> Replicator<M> {
         while is_holding() {
             let hold_ended = async {
                 while is_holding() {
-                    sleep(LEADER_CHECK_INTERVAL).await;
+                    self.member.sleep(LEADER_CHECK_INTERVAL).await;
                 }
             };
             let work = or(self.release_held_leases(), self.report_watchers());
             self.within_one_term(or(hold_ended, work)).await;
             // Only the leader reports these numbers.
-            self.member.record_held(0);
-            self.member.record_watchers(0);
-            sleep(LEADER_CHECK_INTERVAL).await;
+            self.member.measure(MigrationMeasurement::HeldLeases(0));
+            self.member.measure(MigrationMeasurement::Watchers(0));
+            self.member.sleep(LEADER_CHECK_INTERVAL).await;
         }
     }
 
@@ -55,8 +56,8 @@ impl<M: MigratingMember> Replicator<M> {
                 return std::future::pending().await;
             };
             let held_count = due_leases.len();
-            let now = Instant::now();
-            self.member.record_held(held_count);
+            let now = self.member.now();
+            self.member.measure(MigrationMeasurement::HeldLeases(held_count));
             if held_count == 0 {
                 // No lease will be held again, so idle until the caller drops this future.
                 return std::future::pending().await;
@@ -66,7 +67,7 @@ impl<M: MigratingMember> Replicator<M> {
                 let Err(reason) = self.release_expired(ids, &mut earliest_expiries).await else {
                     continue;
                 };
-                self.member.record_failure(reason.to_string(), None);
+                self.record_failure(&reason);
                 if warning_throttle.admit() {
                     tracing::warn!(
                         %reason,
@@ -78,7 +79,7 @@ impl<M: MigratingMember> Replicator<M> {
                 break;
             }
             let extra_pause = Duration::from_secs(held_count as u64) / LEASES_PER_EXTRA_SECOND;
-            sleep(EXPIRY_POLL_INTERVAL + extra_pause).await;
+            self.member.sleep(EXPIRY_POLL_INTERVAL + extra_pause).await;
         }
     }
 
@@ -90,8 +91,8 @@ impl<M: MigratingMember> Replicator<M> {
         earliest_expiries: &mut HashMap<LeaseId, Instant>,
     ) -> Result<(), Interruption> {
         let term = self.term_of_etcd().await?;
-        let lease_times = self.client.lease_times(ids.to_vec()).await?;
-        let now = Instant::now();
+        let lease_times = self.client.link().lease_times(ids.to_vec()).await?;
+        let now = self.member.now();
         let mut expired_ids = Vec::new();
         for (&id, times) in ids.iter().zip(lease_times) {
             // Only a negative TTL means that the lease has expired: etcd rounds towards zero, so a
@@ -121,10 +122,10 @@ impl<M: MigratingMember> Replicator<M> {
     async fn report_watchers(&self) {
         let mut warning_throttle = Throttle::new(WARNING_INTERVAL);
         loop {
-            sleep(WATCHER_COUNT_INTERVAL).await;
+            self.member.sleep(WATCHER_COUNT_INTERVAL).await;
             let watchers: i64 =
                 watchers::count(&self.client).await.iter().map(|endpoint| endpoint.watchers).sum();
-            self.member.record_watchers(watchers);
+            self.member.measure(MigrationMeasurement::Watchers(watchers.unsigned_abs()));
             if watchers > 0 && warning_throttle.admit() {
                 tracing::warn!(
                     watchers,

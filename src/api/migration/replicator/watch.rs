@@ -7,8 +7,8 @@
 //! of a revision. So after such a read the leader checks that etcd can still read the revision
 //! before it. Then no later revision was compacted.
 
-use futures_lite::future::poll_once;
-use tokio::time::{interval, sleep};
+use futures_lite::future::{or, pending, poll_once};
+use futures_lite::{Stream, StreamExt};
 use urd_base::ids::Revision;
 use urd_proto::etcdserverpb::watch_request::RequestUnion;
 use urd_proto::etcdserverpb::{
@@ -17,12 +17,14 @@ use urd_proto::etcdserverpb::{
 use urd_proto::mvccpb::Event;
 use urd_proto::mvccpb::event::EventType;
 use urd_rpc::method::Method;
+use urd_rpc::status::Status;
 use urd_store::migration::{Change, Changes, MigrationRecord, Phase, Step};
 
 use super::entries::ChangeEntries;
 use super::{
     Interruption, LEADER_CHECK_INTERVAL, MigratingMember, NEWEST, Replicator, UntilInterrupted,
 };
+use crate::migration::source::CALL_TIMEOUT;
 
 /// The key `\0`. As both the key and the range end of a request, it selects all keys.
 const ALL_KEYS: &[u8] = &[0];
@@ -30,8 +32,21 @@ const ALL_KEYS: &[u8] = &[0];
 /// them.
 const COLLECTED_BYTES_MAX: usize = 1 << 20;
 
+/// A watch that the source has confirmed, and the changes received so far.
+pub(super) struct OpenWatch<S> {
+    responses: S,
+    collector: ChangeCollector,
+}
+
+pub(super) trait WatchResponses:
+    Stream<Item = Result<WatchResponse, Status>> + Unpin
+{
+}
+
+impl<S: Stream<Item = Result<WatchResponse, Status>> + Unpin> WatchResponses for S {}
+
 impl<M: MigratingMember> Replicator<M> {
-    pub(super) async fn copy_changes(&self) -> UntilInterrupted {
+    pub(super) async fn open_watch(&self) -> Result<OpenWatch<impl WatchResponses>, Interruption> {
         let copied_revision = Revision(self.progress_while_following()?.revision);
         let create = WatchCreateRequest {
             key: ALL_KEYS.into(),
@@ -41,26 +56,36 @@ impl<M: MigratingMember> Replicator<M> {
             ..WatchCreateRequest::default()
         };
         let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
-        // Keep `_requests` alive: etcd ends the watch when the stream of requests ends.
-        let (_requests, mut responses) =
-            self.client.streaming(Method::Watch.path(), request).await?;
-        let mut collector = ChangeCollector::new(copied_revision);
+        let mut responses = self.client.streaming(Method::Watch, request).await?;
+        let confirmation = async { Ok(responses.next().await.ok_or(Interruption::Closed)??) };
+        let timeout = async {
+            self.member.sleep(CALL_TIMEOUT).await;
+            Err(Interruption::Refused("etcd has not confirmed the watch".to_owned()))
+        };
+        let confirmation = or(confirmation, timeout).await?;
+        let mut collector = ChangeCollector::new(copied_revision, self.member.request_bytes_max());
+        match collector.add_response(confirmation) {
+            // A new copy may replace this one only if the source is still the same.
+            Err(Interruption::Compacted) => {
+                self.check_continuity().await.and(Err(Interruption::Compacted))
+            }
+            added => added.map(|()| OpenWatch { responses, collector }),
+        }
+    }
+
+    pub(super) async fn copy_changes(
+        &self,
+        watch: OpenWatch<impl WatchResponses>,
+    ) -> UntilInterrupted {
+        let OpenWatch { mut responses, mut collector } = watch;
         let mut proposals = self.proposals();
-        let mut leader_check = interval(LEADER_CHECK_INTERVAL);
         loop {
-            let mut next_response: Option<Result<WatchResponse, tonic::Status>> = tokio::select! {
-                biased;
-                outcome = proposals.wait_for_oldest(), if !proposals.is_empty() => {
-                    outcome?;
-                    continue;
-                }
-                response = responses.next() => Some(response.ok_or(Interruption::Closed)?),
-                // An idle watch must also notice a lost leadership or a new phase.
-                _ = leader_check.tick() => {
-                    self.progress_while_following()?;
-                    continue;
-                }
+            let refusal = async {
+                proposals.wait_for_all().await?;
+                pending().await
             };
+            let response = async { responses.next().await.ok_or(Interruption::Closed) };
+            let mut next_response = Some(or(refusal, response).await?);
             // Add the responses that have arrived already, so that they share raft entries.
             while let Some(response) = next_response.take() {
                 collector.add_response(response?)?;
@@ -84,7 +109,7 @@ impl<M: MigratingMember> Replicator<M> {
     async fn wait_for_users(&self) -> Result<(), Interruption> {
         while !self.member.view().auth().is_enabled() && self.client.is_auth_enabled().await? {
             self.progress_while_following()?;
-            sleep(LEADER_CHECK_INTERVAL).await;
+            self.member.sleep(LEADER_CHECK_INTERVAL).await;
         }
         Ok(())
     }
@@ -115,7 +140,7 @@ impl<M: MigratingMember> Replicator<M> {
         }
     }
 
-    pub(super) async fn is_readable(&self, revision: Revision) -> Result<bool, tonic::Status> {
+    pub(super) async fn is_readable(&self, revision: Revision) -> Result<bool, Status> {
         match self.probe_read(revision).await {
             Ok(_) => Ok(true),
             Err(status) if super::is_compacted(&status) => Ok(false),
@@ -124,24 +149,21 @@ impl<M: MigratingMember> Replicator<M> {
     }
 
     /// etcd's newest revision, by a linearizable read.
-    pub(super) async fn source_revision(&self) -> Result<Revision, tonic::Status> {
+    pub(super) async fn source_revision(&self) -> Result<Revision, Status> {
         let response = self.probe_read(NEWEST).await?;
         Ok(Revision(response.header.map_or(0, |header| header.revision)))
     }
 
     /// A cheap linearizable read of the key `\0` at etcd, at `revision` or [`NEWEST`]. Callers use
     /// only the header or error.
-    pub(super) async fn probe_read(
-        &self,
-        revision: Revision,
-    ) -> Result<RangeResponse, tonic::Status> {
+    pub(super) async fn probe_read(&self, revision: Revision) -> Result<RangeResponse, Status> {
         let request = RangeRequest {
             key: ALL_KEYS.into(),
             revision: revision.0,
             keys_only: true,
             ..RangeRequest::default()
         };
-        self.client.unary(Method::Range.path(), request).await
+        self.client.unary(Method::Range, request).await
     }
 }
 
@@ -167,7 +189,7 @@ struct ChangeCollector {
 }
 
 impl ChangeCollector {
-    fn new(copied_revision: Revision) -> Self {
+    fn new(copied_revision: Revision, request_bytes_max: usize) -> Self {
         Self {
             proposed_revision: copied_revision,
             last_received_revision: copied_revision,
@@ -178,7 +200,7 @@ impl ChangeCollector {
             // A new watch may lag.
             may_lack_changes: true,
             collected_bytes: 0,
-            entries: ChangeEntries::new(copied_revision),
+            entries: ChangeEntries::new(copied_revision, request_bytes_max),
         }
     }
 
@@ -280,7 +302,7 @@ mod tests {
 
     #[test]
     fn changes_are_counted_within_their_revision() {
-        let mut collector = ChangeCollector::new(Revision(4));
+        let mut collector = ChangeCollector::new(Revision(4), 1 << 20);
         collector.add_response(response(7, &[])).unwrap();
         assert!(!collector.has_whole_revisions());
         collector.add_response(response(7, &[5, 5, 6])).unwrap();
@@ -299,7 +321,7 @@ mod tests {
 
     #[test]
     fn a_revision_in_fragments_is_proposed_as_one() {
-        let mut collector = ChangeCollector::new(Revision(4));
+        let mut collector = ChangeCollector::new(Revision(4), 1 << 20);
         collector.add_response(WatchResponse { fragment: true, ..response(5, &[5, 5]) }).unwrap();
         assert!(!collector.has_whole_revisions());
         collector.add_response(response(5, &[5])).unwrap();
@@ -309,12 +331,12 @@ mod tests {
 
     #[test]
     fn a_skipped_revision_was_compacted() {
-        let mut collector = ChangeCollector::new(Revision(4));
+        let mut collector = ChangeCollector::new(Revision(4), 1 << 20);
         let missing = collector.add_response(response(7, &[5, 7]));
         assert!(matches!(missing, Err(Interruption::Compacted)));
         let refused = WatchResponse { compact_revision: 9, canceled: true, ..response(9, &[]) };
         assert!(matches!(
-            ChangeCollector::new(Revision(4)).add_response(refused),
+            ChangeCollector::new(Revision(4), 1 << 20).add_response(refused),
             Err(Interruption::Compacted)
         ));
     }

@@ -10,7 +10,6 @@ use std::rc::Rc;
 use bytes::Bytes;
 use prost::Message;
 use urd_base::error::{Rejected, Unavailable};
-use urd_client::{Metadata, Raw};
 use urd_proto::etcdserverpb::AuthenticateRequest;
 use urd_proto::urdpb::StatusResponse;
 use urd_rpc::Redacted;
@@ -19,7 +18,7 @@ use urd_rpc::encoded::Encoded;
 use urd_rpc::method::Method;
 use urd_rpc::status::{Code, Status};
 
-use super::common::{ASK_TIMEOUT, NO_CLIENT, charge_call_to_etcd, within_ask_timeout};
+use super::common::{ASK_TIMEOUT, NO_CLIENT, charge_call_to_etcd, encoded, within_ask_timeout};
 use super::status;
 use crate::node::{ApiNode, Serve, StateAccess, Tasks};
 
@@ -31,7 +30,7 @@ pub(crate) fn awaits_etcd_users<N: StateAccess>(node: &N) -> bool {
     migration.is_incomplete() && !migration.has_users() && !node.is_auth_enabled()
 }
 
-pub(in crate::v3) fn admit<N: ApiNode>(node: &Rc<N>, call: Call, serve: impl Serve<N>) {
+pub(super) fn admit<N: ApiNode>(node: &Rc<N>, call: Call, serve: impl Serve<N>) {
     match call.method {
         Method::HealthCheck | Method::HealthList | Method::HealthWatch => return serve(node, call),
         Method::Authenticate
@@ -53,7 +52,7 @@ pub(in crate::v3) fn admit<N: ApiNode>(node: &Rc<N>, call: Call, serve: impl Ser
             let response = ask_etcd_as_caller(&*node, call.method, None, call.message).await;
             let response = response
                 .unwrap_or_else(|problem| Err(unchecked_caller_error(call.method, &problem)));
-            return call.reply.respond(response.map(|response| Encoded::new(&Raw(response))));
+            return call.reply.respond(response.map(|response| encoded(&response)));
         }
         match check_root(&*node, call.credentials.token.clone()).await {
             Ok(Ok(())) => serve(&node, call),
@@ -107,9 +106,7 @@ async fn ask_etcd_as_caller<N: Tasks>(
 ) -> Verdict<Bytes> {
     let client = node.state().migration.client().ok_or(NO_CLIENT)?;
     let request = async {
-        client.reach(ASK_TIMEOUT).await?;
-        let metadata = Metadata { token, needs_leader: false };
-        match client.forward(method.path(), metadata, message).await.map_err(Status::from) {
+        match client.link().call_as(token, ASK_TIMEOUT, method, message).await {
             Err(status) if status.code == Code::Unavailable => Err(status),
             verdict => Ok(verdict),
         }

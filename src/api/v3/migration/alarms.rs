@@ -14,7 +14,6 @@
 use std::time::Duration;
 
 use urd_base::error::Rejected;
-use urd_client::{CALL_TIMEOUT, Client};
 use urd_proto::etcdserverpb::alarm_request::AlarmAction;
 use urd_proto::etcdserverpb::{
     AlarmMember, AlarmRequest, AlarmResponse, AlarmType, LeaseRevokeRequest, LeaseRevokeResponse,
@@ -23,6 +22,7 @@ use urd_rpc::method::Method;
 use urd_rpc::status::Status;
 
 use super::common::ASK_TIMEOUT;
+use crate::migration::source::{CALL_TIMEOUT, SourceClient};
 use crate::node::{StateAccess, Tasks};
 
 const MARK: u64 = u16::from_be_bytes(*b"sw") as u64;
@@ -72,25 +72,25 @@ fn unix_ms<N: Tasks>(node: &N) -> u64 {
     (node.unix_nanoseconds() / 1_000_000).cast_unsigned()
 }
 
-pub(super) async fn all(client: &Client) -> Result<Vec<AlarmMember>, Status> {
+pub(super) async fn all(client: &SourceClient) -> Result<Vec<AlarmMember>, Status> {
     Ok(send_alarm_request(client, ASK_TIMEOUT, AlarmRequest::default()).await?.alarms)
 }
 
-pub(super) async fn raised_by_switch(client: &Client) -> Result<Vec<AlarmMember>, Status> {
+pub(super) async fn raised_by_switch(client: &SourceClient) -> Result<Vec<AlarmMember>, Status> {
     let mut alarms = all(client).await?;
     alarms.retain(is_raised_by_switch);
     Ok(alarms)
 }
 
 /// Stops etcd's writes.
-pub(super) async fn raise(client: &Client, member_id: u64) -> Result<(), Status> {
+pub(super) async fn raise(client: &SourceClient, member_id: u64) -> Result<(), Status> {
     change_alarm(client, AlarmAction::Activate, AlarmType::Nospace, member_id).await?;
     change_alarm(client, AlarmAction::Activate, AlarmType::Corrupt, member_id).await
 }
 
 /// Replaces the alarms of a finished switch, because an older copy of this cluster's data would
 /// take them for an abandoned one. etcd is never without either kind.
-pub(super) async fn disown(client: &Client, member_ids: &[u64]) -> Result<(), Status> {
+pub(super) async fn disown(client: &SourceClient, member_ids: &[u64]) -> Result<(), Status> {
     raise(client, FINISHED_ID).await?;
     disarm(client, member_ids).await?;
     // If `NOSPACE` was disarmed by hand, the new one was the first, and so the last change.
@@ -102,14 +102,14 @@ pub(super) async fn disown(client: &Client, member_ids: &[u64]) -> Result<(), St
 
 /// Stops etcd's writes again after one alarm was disarmed. `CORRUPT` is disarmed and raised anew,
 /// so that it is the last change.
-pub(super) async fn raise_again(client: &Client, member_id: u64) -> Result<(), Status> {
+pub(super) async fn raise_again(client: &SourceClient, member_id: u64) -> Result<(), Status> {
     change_alarm(client, AlarmAction::Activate, AlarmType::Nospace, member_id).await?;
     change_alarm(client, AlarmAction::Deactivate, AlarmType::Corrupt, member_id).await?;
     change_alarm(client, AlarmAction::Activate, AlarmType::Corrupt, member_id).await
 }
 
 /// Disarming an alarm that is not raised is no error.
-pub(super) async fn disarm(client: &Client, member_ids: &[u64]) -> Result<(), Status> {
+pub(super) async fn disarm(client: &SourceClient, member_ids: &[u64]) -> Result<(), Status> {
     for member_id in member_ids {
         change_alarm(client, AlarmAction::Deactivate, AlarmType::Nospace, *member_id).await?;
         change_alarm(client, AlarmAction::Deactivate, AlarmType::Corrupt, *member_id).await?;
@@ -119,11 +119,12 @@ pub(super) async fn disarm(client: &Client, member_ids: &[u64]) -> Result<(), St
 
 /// Whether etcd accepts any writes; under `NOSPACE` alone it still accepts deletions. The probe
 /// changes nothing, because it revokes lease 0, which never exists.
-pub(super) async fn takes_writes(client: &Client) -> Result<bool, Status> {
-    let path = Method::LeaseRevoke.path();
+pub(super) async fn takes_writes(client: &SourceClient) -> Result<bool, Status> {
     let request = LeaseRevokeRequest { id: 0 };
-    let revoked = client.unary_within::<_, LeaseRevokeResponse>(ASK_TIMEOUT, path, request).await;
-    match revoked.map_err(Status::from) {
+    let revoked = client
+        .unary_within::<_, LeaseRevokeResponse>(ASK_TIMEOUT, Method::LeaseRevoke, request)
+        .await;
+    match revoked {
         Err(status) if status == Rejected::Corrupt.into() => Ok(false),
         Err(status) if status != Rejected::LeaseNotFound.into() => Err(status),
         _ => Ok(true),
@@ -131,7 +132,7 @@ pub(super) async fn takes_writes(client: &Client) -> Result<bool, Status> {
 }
 
 async fn change_alarm(
-    client: &Client,
+    client: &SourceClient,
     action: AlarmAction,
     alarm: AlarmType,
     member_id: u64,
@@ -141,9 +142,9 @@ async fn change_alarm(
 }
 
 async fn send_alarm_request(
-    client: &Client,
+    client: &SourceClient,
     timeout: Duration,
     request: AlarmRequest,
 ) -> Result<AlarmResponse, Status> {
-    Ok(client.unary_within(timeout, Method::Alarm.path(), request).await?)
+    client.unary_within(timeout, Method::Alarm, request).await
 }

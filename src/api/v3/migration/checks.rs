@@ -1,13 +1,15 @@
 //! The checks that `urdctl migrate finish` must pass before it stops etcd's writes.
 
 use std::rc::Rc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures_lite::future::zip;
+use urd_base::etcd_release::EtcdRelease;
 use urd_base::ids::Revision;
 use urd_base::version::Feature;
-use urd_client::{CALL_TIMEOUT, Client, EndpointError};
-use urd_proto::etcdserverpb::{AlarmType, HashKvRequest, HashKvResponse};
+use urd_proto::etcdserverpb::{
+    AlarmType, HashKvRequest, HashKvResponse, StatusRequest, StatusResponse,
+};
 use urd_proto::urdpb::{Check, Watchers};
 use urd_rpc::fair::Share;
 use urd_rpc::method::Method;
@@ -16,6 +18,7 @@ use urd_rpc::status::Status;
 use super::super::maintenance;
 use super::alarms;
 use super::common::{DIVERGED, RETRY_PAUSE, newest_etcd_revision, precondition_error};
+use crate::migration::source::{CALL_TIMEOUT, SourceClient, UnusableEndpoint};
 use crate::migration::watchers;
 use crate::node::{HostUpkeep, MaintenanceAccess, StateAccess, Tasks, with_timeout};
 use crate::quota;
@@ -32,10 +35,10 @@ const HASH_TIMEOUT: Duration = Duration::from_secs(60);
 /// they agree.
 pub(super) async fn compare_hashes<N: MaintenanceAccess>(
     node: &Rc<N>,
-    client: &Client,
+    client: &SourceClient,
     revision: Revision,
 ) -> Result<u32, Status> {
-    let begun = Instant::now();
+    let begun = node.now();
     loop {
         let at_revision = hash_both(node, client, revision).await;
         if let Ok(hashes) = &at_revision
@@ -53,7 +56,9 @@ pub(super) async fn compare_hashes<N: MaintenanceAccess>(
         let HashPair { local, etcd } = hashes;
         // Different hashes are an error, unless this cluster still lacks etcd's last compaction,
         // which arrives a second late.
-        if local.compact_revision == etcd.compact_revision || begun.elapsed() > COMPACTION_TIMEOUT {
+        if local.compact_revision == etcd.compact_revision
+            || node.now() - begun > COMPACTION_TIMEOUT
+        {
             return Err(precondition_error(&format!(
                 "the data differ at revision {revision}: HashKV is {} here and {} at etcd, and the compacted revisions are {} and {}",
                 local.hash, etcd.hash, local.compact_revision, etcd.compact_revision
@@ -85,15 +90,14 @@ impl HashPair {
 /// Runs `HashKV` at `revision` (0: the newest) on this member and on etcd.
 async fn hash_both<N: MaintenanceAccess>(
     node: &Rc<N>,
-    client: &Client,
+    client: &SourceClient,
     revision: Revision,
 ) -> Result<HashPair, Status> {
     let request = HashKvRequest { revision: revision.0 };
     // The default share is for internal work.
     let share = Share::default();
     let local = maintenance::hash_history(&**node, &share, revision);
-    let etcd =
-        client.unary_within::<_, HashKvResponse>(HASH_TIMEOUT, Method::HashKv.path(), request);
+    let etcd = client.unary_within::<_, HashKvResponse>(HASH_TIMEOUT, Method::HashKv, request);
     let (local, etcd) = zip(local, etcd).await;
     Ok(HashPair { local: local?, etcd: etcd? })
 }
@@ -102,7 +106,7 @@ async fn hash_both<N: MaintenanceAccess>(
 /// that hashing the data took.
 pub(super) async fn run_checks<N: MaintenanceAccess>(
     node: &Rc<N>,
-    client: &Client,
+    client: &SourceClient,
 ) -> (Vec<Check>, Duration) {
     let etcd_members = named_check("members of etcd", check_etcd_members(client).await);
     let mut hash_time = Duration::ZERO;
@@ -116,6 +120,11 @@ pub(super) async fn run_checks<N: MaintenanceAccess>(
         named_check("members of this cluster", check_own_members(&**node).await),
         named_check("quota", check_quota(node)),
     ];
+    if node.is_auth_enabled()
+        && let Some(warning) = login_warning(client).await
+    {
+        checks.push(named_check("logins", Ok(warning)));
+    }
     let error_text = |status: Status| status.message.into_owned();
     match newest_etcd_revision(client, CALL_TIMEOUT).await {
         Err(status) => checks.push(named_check("lag", Err(error_text(status)))),
@@ -130,9 +139,9 @@ pub(super) async fn run_checks<N: MaintenanceAccess>(
             let has_caught_up = lag.is_ok();
             checks.push(named_check("lag", lag));
             if has_caught_up {
-                let begun = Instant::now();
+                let begun = node.now();
                 let compared = compare_hashes(node, client, revision).await;
-                hash_time = begun.elapsed();
+                hash_time = node.now() - begun;
                 let text = |hash| format!("{hash} at revision {revision}, in {hash_time:?}");
                 checks.push(named_check("HashKV", compared.map(text).map_err(error_text)));
             }
@@ -151,10 +160,10 @@ pub(super) fn named_check(name: &str, finding: Result<String, String>) -> Check 
 }
 
 /// Passes if at least one endpoint is usable.
-async fn check_etcd_members(client: &Client) -> Result<String, String> {
+async fn check_etcd_members(client: &SourceClient) -> Result<String, String> {
     let mut usable = Vec::new();
     let mut unusable = Vec::new();
-    for (endpoint, status) in client.statuses().await {
+    for (endpoint, status) in client.link().statuses().await {
         match status {
             Ok(status) if status.urd_is_standby => {
                 unusable.push(format!("{endpoint} is itself a standby, and must switch first"));
@@ -170,8 +179,10 @@ async fn check_etcd_members(client: &Client) -> Result<String, String> {
                 ));
             }
             Ok(status) => usable.push(format!("{endpoint} has version {}", status.version)),
-            Err(EndpointError::Learner) => unusable.push(format!("{endpoint} is a learner")),
-            Err(reason) => unusable.push(format!("{endpoint} does not answer ({reason})")),
+            Err(UnusableEndpoint::Learner) => unusable.push(format!("{endpoint} is a learner")),
+            Err(UnusableEndpoint::Silent(reason)) => {
+                unusable.push(format!("{endpoint} does not answer ({reason})"))
+            }
         }
     }
     if usable.is_empty() {
@@ -180,7 +191,15 @@ async fn check_etcd_members(client: &Client) -> Result<String, String> {
     Ok([usable, unusable].concat().join(", "))
 }
 
-async fn check_etcd_alarms<N: StateAccess>(node: &N, client: &Client) -> Result<String, String> {
+async fn login_warning(client: &SourceClient) -> Option<String> {
+    let status: StatusResponse = client.unary(Method::Status, StatusRequest {}).await.ok()?;
+    status.version.parse::<EtcdRelease>().ok()?.login_warning()
+}
+
+async fn check_etcd_alarms<N: StateAccess>(
+    node: &N,
+    client: &SourceClient,
+) -> Result<String, String> {
     let alarms = alarms::all(client).await.map_err(|status| status.message.into_owned())?;
     if alarms::has_foreign_switch(node, &alarms) {
         return Err(
@@ -215,9 +234,9 @@ fn describe_watchers(endpoints: &[Watchers]) -> String {
 /// A leader of an earlier release would not recognize the alarms, and would abort the switch.
 async fn check_version<N: Tasks>(node: &N) -> Result<(), String> {
     // The version rises a moment after the last member has started.
-    let begun = Instant::now();
+    let begun = node.now();
     while !node.published().view.members().version().has(Feature::MigrationFences) {
-        if begun.elapsed() > LAG_TIMEOUT {
+        if node.now() - begun > LAG_TIMEOUT {
             let version = Feature::MigrationFences.needs();
             return Err(format!("a switch needs cluster version {version}: upgrade all members"));
         }
@@ -255,7 +274,7 @@ async fn check_lag<N: Tasks>(node: &N, revision: Revision) -> Result<String, Str
     if node.state().migration.progress().has_diverged {
         return Err(DIVERGED.to_owned());
     }
-    let begun = Instant::now();
+    let begun = node.now();
     let arrived = node.state().migration.wait_for(|progress| progress.revision >= revision);
     let on_timeout = || node.state().migration.progress();
     let missing_revisions =
@@ -265,7 +284,7 @@ async fn check_lag<N: Tasks>(node: &N, revision: Revision) -> Result<String, Str
             "{missing_revisions} revisions of etcd are missing here after {LAG_TIMEOUT:?}"
         ));
     }
-    Ok(format!("revision {revision} was here after {:?}", begun.elapsed()))
+    Ok(format!("revision {revision} was here after {:?}", node.now() - begun))
 }
 
 #[cfg(test)]

@@ -4,13 +4,14 @@ use std::time::Duration;
 
 use urd_base::error::Unavailable;
 use urd_base::ids::Revision;
-use urd_client::Client;
 use urd_proto::etcdserverpb::{RangeRequest, RangeResponse};
+use urd_rpc::encoded::Encoded;
 use urd_rpc::method::Method;
 use urd_rpc::status::{Code, Status};
 use urd_store::migration::Phase;
 
 use crate::memory::Charge;
+use crate::migration::source::SourceClient;
 use crate::node::{StateAccess, Tasks, with_timeout};
 
 /// Timeout of the requests that a member sends to the source etcd for `urdctl migrate`: long enough
@@ -41,7 +42,8 @@ pub(super) async fn within_ask_timeout<N: Tasks, T>(
     requests: impl Future<Output = Result<T, Status>>,
 ) -> Result<T, Status> {
     let on_timeout = || {
-        let endpoints = node.state().migration.client().map_or("", |client| client.endpoints());
+        let endpoints =
+            node.state().migration.client().map_or("", |client| client.link().endpoints());
         Err(Status::new(Code::Unavailable, format!("etcd at {endpoints}: no response in time")))
     };
     with_timeout(node, ASK_TIMEOUT + ERROR_GRACE, requests, on_timeout).await
@@ -63,12 +65,11 @@ pub(super) fn within_request_timeout<N: Tasks, T, E: From<Unavailable>>(
 
 /// etcd's newest revision, from the header of a cheap linearizable read.
 pub(super) async fn newest_etcd_revision(
-    client: &Client,
+    client: &SourceClient,
     timeout: Duration,
 ) -> Result<Revision, Status> {
     let request = RangeRequest { key: "\0".into(), count_only: true, ..RangeRequest::default() };
-    let response =
-        client.unary_within::<_, RangeResponse>(timeout, Method::Range.path(), request).await?;
+    let response = client.unary_within::<_, RangeResponse>(timeout, Method::Range, request).await?;
     Ok(Revision(response.header.map_or(0, |header| header.revision)))
 }
 
@@ -79,4 +80,13 @@ pub(super) fn precondition_error(reason: &str) -> Status {
 /// Counts the memory that the client of etcd holds for one call, besides the call's message.
 pub(super) fn charge_call_to_etcd(node: &impl Tasks) -> Charge {
     node.state().memory.charge(4096)
+}
+
+/// A response of etcd, for this member's client.
+pub(super) fn encoded(response: &[u8]) -> Encoded {
+    /// Bytes reserved for a `ResponseHeader` that the caller may append.
+    const HEADER_BYTES: usize = 64;
+    let mut encoded = Encoded::with_capacity(response.len() + HEADER_BYTES);
+    encoded.buffer().extend_from_slice(response);
+    encoded
 }

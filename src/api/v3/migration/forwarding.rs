@@ -15,7 +15,6 @@ use futures_lite::future::zip;
 use prost::Message;
 use urd_base::error::{Rejected, Unavailable};
 use urd_base::ids::{LeaseId, Revision};
-use urd_client::{CALL_TIMEOUT, Client, Raw};
 use urd_proto::etcdserverpb::LeaseTimeToLiveRequest;
 use urd_proto::header::ResponseWithHeader;
 use urd_rpc::call::Call;
@@ -28,7 +27,10 @@ use urd_store::{self as store, View};
 
 use super::super::lease;
 use super::alarms;
-use super::common::{NO_CLIENT, charge_call_to_etcd, newest_etcd_revision, within_request_timeout};
+use super::common::{
+    NO_CLIENT, charge_call_to_etcd, encoded, newest_etcd_revision, within_request_timeout,
+};
+use crate::migration::source::{CALL_TIMEOUT, SourceClient};
 use crate::node::{
     ApiNode, LogAccess, Serve, StateAccess, Tasks, fail_if_damaged_or_rejected, linearizable,
 };
@@ -37,11 +39,9 @@ use crate::v3::requests::{decode, decode_txn};
 /// Pause before retrying a write that etcd has rejected because of a switch.
 const BLOCKED_RETRY_PAUSE: Duration = Duration::from_millis(20);
 const BLOCKED_RETRIES_MAX: u32 = 100;
-/// Bytes reserved for an encoded `ResponseHeader`.
-const HEADER_BYTES: usize = 64;
 
 /// Whether a request goes to etcd while this cluster follows it.
-pub(in crate::v3) fn is_for_etcd(method: Method, message: &Bytes) -> bool {
+pub(super) fn is_for_etcd(method: Method, message: &Bytes) -> bool {
     match method {
         Method::Txn => decode_txn(message).is_ok_and(|request| !store::is_read_only(&request)),
         Method::Put
@@ -69,7 +69,7 @@ pub(in crate::v3) fn is_for_etcd(method: Method, message: &Bytes) -> bool {
 
 /// Forwards a call to etcd, and sends etcd's response. If the migration ends meanwhile, the call
 /// goes to `serve`.
-pub(in crate::v3) fn forward_call<N: ApiNode>(node: &Rc<N>, call: Call, serve: impl Serve<N>) {
+pub(super) fn forward_call<N: ApiNode>(node: &Rc<N>, call: Call, serve: impl Serve<N>) {
     // The permission check needs etcd's data and users.
     if !node.state().migration.has_copied_data() {
         return call.reply.fail(Unavailable::Incomplete.into());
@@ -85,7 +85,7 @@ pub(in crate::v3) fn forward_call<N: ApiNode>(node: &Rc<N>, call: Call, serve: i
                 return call.reply.fail(status);
             }
         }
-        let forwarding = forward_to_etcd(&*node, call.method.path(), &call.message);
+        let forwarding = forward_to_etcd(&*node, call.method, &call.message);
         match within_request_timeout(&*node, forwarding).await {
             Ok(Some(response)) => call.reply.unary(response),
             Ok(None) => serve(&node, call),
@@ -131,7 +131,7 @@ fn check_key_permissions<N: StateAccess>(node: &N, view: &View, call: &Call) -> 
 /// serve it.
 async fn forward_to_etcd<N: Tasks>(
     node: &N,
-    path: &'static str,
+    method: Method,
     message: &Bytes,
 ) -> Result<Option<Encoded>, Status> {
     let migration = &node.state().migration;
@@ -151,9 +151,9 @@ async fn forward_to_etcd<N: Tasks>(
             Some(Phase::Copying | Phase::Following) => {}
         }
         let client = migration.client().ok_or_else(|| Status::new(Code::Unavailable, NO_CLIENT))?;
-        let status = match client.unary::<_, Raw>(path, Raw(message.clone())).await {
-            Ok(Raw(response)) => return await_copy_of_response(node, response).await.map(Some),
-            Err(status) => Status::from(status),
+        let status = match client.link().call(CALL_TIMEOUT, method, message.clone()).await {
+            Ok(response) => return await_copy_of_response(node, response).await.map(Some),
+            Err(status) => status,
         };
         // A switch to this cluster stops etcd's writes before this member sees the new phase. So
         // retry such a write for a while.
@@ -166,7 +166,7 @@ async fn forward_to_etcd<N: Tasks>(
 }
 
 /// Whether etcd's error may come from the [`alarms`] of a switch.
-async fn is_blocked_by_switch(client: &Client, status: &Status) -> bool {
+async fn is_blocked_by_switch(client: &SourceClient, status: &Status) -> bool {
     *status == Rejected::Corrupt.into()
         || *status == Rejected::NoSpace.into()
             && alarms::raised_by_switch(client).await.is_ok_and(|raised| !raised.is_empty())
@@ -189,8 +189,7 @@ async fn await_copy_of_response<N: StateAccess>(
         return Err(Unavailable::TimedOut.into());
     }
     let header = node.header_at(&node.published(), revision);
-    let mut encoded = Encoded::with_capacity(response.len() + HEADER_BYTES);
-    encoded.buffer().extend_from_slice(&response);
+    let mut encoded = encoded(&response);
     // Append this member's header to etcd's response: protobuf decoders merge both headers, and use
     // the later values.
     encoded.append(&ResponseWithHeader { header: Some(header) });

@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use urd_client::Client;
 use urd_proto::etcdserverpb::AlarmMember;
 use urd_rpc::status::Status;
 use urd_store::migration::Phase;
@@ -13,6 +12,7 @@ use urd_store::migration::Phase;
 use super::alarms;
 use super::switch::{SWITCH_TIMEOUT, undo_switch};
 use crate::migration::SourceFault;
+use crate::migration::source::SourceClient;
 use crate::node::LogAccess;
 
 const ALARM_CHECK_INTERVAL: Duration = Duration::from_secs(3);
@@ -48,7 +48,7 @@ pub async fn guard<N: LogAccess>(node: Rc<N>) {
                     let fault = alarm_fault(&*node, &raised);
                     first_seen.retain(|id, _| attempts.contains(id));
                     for id in &attempts {
-                        first_seen.entry(*id).or_insert_with(Instant::now);
+                        first_seen.entry(*id).or_insert(node.now());
                     }
                     if is_leader || !attempts.is_empty() {
                         undo_abandoned(&node, &client, phase, &first_seen).await;
@@ -79,11 +79,11 @@ fn alarm_fault<N: LogAccess>(node: &N, raised: &[AlarmMember]) -> Option<SourceF
 /// If etcd does not respond, the next check tries again.
 async fn undo_abandoned<N: LogAccess>(
     node: &Rc<N>,
-    client: &Client,
+    client: &SourceClient,
     phase: Phase,
     attempts: &BTreeMap<u64, Instant>,
 ) {
-    let overdue = attempts.iter().filter(|(_, seen)| seen.elapsed() > ABANDONED_AFTER);
+    let overdue = attempts.iter().filter(|(_, seen)| node.now() - **seen > ABANDONED_AFTER);
     let overdue_ids: Vec<u64> = overdue.map(|(id, _)| *id).collect();
     // A switch is abandoned if no attempt is recent. That includes having no alarms: they are
     // raised before the phase is set, so they were disarmed, and the switch cannot succeed.
@@ -97,7 +97,10 @@ async fn undo_abandoned<N: LogAccess>(
 
 /// Raises the alarms again if one kind was disarmed and etcd accepts writes. Returns false if all
 /// were disarmed, which is how an operator rolls back to etcd.
-async fn keep_etcd_read_only<N: LogAccess>(node: &N, client: &Client) -> Result<bool, Status> {
+async fn keep_etcd_read_only<N: LogAccess>(
+    node: &N,
+    client: &SourceClient,
+) -> Result<bool, Status> {
     let raised = alarms::raised_by_switch(client).await?;
     let attempts = alarms::own_attempts(node, &raised);
     let has_both_kinds = raised.iter().any(|it| it.alarm != raised[0].alarm);

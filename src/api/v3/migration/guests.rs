@@ -10,7 +10,6 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use urd_base::error::Unavailable;
-use urd_client::Client;
 use urd_proto::etcdserverpb::RangeRequest;
 use urd_rpc::call::Call;
 use urd_rpc::method::Method;
@@ -20,6 +19,7 @@ use urd_store::migration::Phase;
 use super::super::access;
 use super::common::{charge_call_to_etcd, within_request_timeout};
 use super::forwarding::is_for_etcd;
+use crate::migration::source::SourceClient;
 use crate::node::{ApiNode, Serve, with_timeout};
 use crate::v3::requests::decode;
 
@@ -31,7 +31,7 @@ const USERS_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Serves a call while this cluster has authentication disabled. If the migration's source etcd has
 /// enabled it, the call waits until etcd's users are copied, and is then authenticated. Calls that
 /// may see stale data do not wait.
-pub(in crate::v3) fn admit_anonymous<N: ApiNode>(node: &Rc<N>, call: Call, serve: impl Serve<N>) {
+pub(super) fn admit_anonymous<N: ApiNode>(node: &Rc<N>, call: Call, serve: impl Serve<N>) {
     let migration = &node.state().migration;
     let is_followed = migration.progress().phase != Some(Phase::Aborted);
     let client = match migration.client() {
@@ -73,12 +73,12 @@ fn may_see_stale_data(call: &Call) -> bool {
 /// operators can still manage this cluster.
 async fn wait_for_users<N: ApiNode>(
     node: &N,
-    client: &Client,
+    client: &SourceClient,
     is_forwarded: bool,
 ) -> Result<(), Status> {
     let mut is_enabled_at_etcd = false;
     while node.state().migration.is_on() && !node.is_auth_enabled() {
-        let request = async { client.is_auth_enabled().await.map_err(Status::from) };
+        let request = client.is_auth_enabled();
         let response = if is_forwarded {
             request.await
         } else {

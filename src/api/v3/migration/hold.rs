@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use urd_base::ids::LeaseId;
-use urd_client::Client;
 use urd_member::lease_request::LeaseRequest;
 use urd_proto::etcdserverpb::{LeaseLeasesRequest, LeaseLeasesResponse};
 use urd_proto::urdpb::Remains;
@@ -21,6 +20,7 @@ use urd_store::migration::{Release, Step};
 
 use super::common::{ASK_TIMEOUT, newest_etcd_revision, precondition_error, within_ask_timeout};
 use super::switch::propose_step;
+use crate::migration::source::SourceClient;
 use crate::node::{LeaderAccess, LogAccess, Tasks, ask_leader, fail_if_damaged, with_timeout};
 use crate::v3::answers::{CallPlan, plan_in_task};
 
@@ -64,7 +64,7 @@ pub(in crate::v3) async fn remaining_ttl<N: Tasks>(
         return Ok(Some(local_ttl));
     }
     let request = async {
-        let times = node.state().migration.client()?.lease_times(vec![id]).await.ok()?;
+        let times = node.state().migration.client()?.link().lease_times(vec![id]).await.ok()?;
         // etcd extends leases at a change of its leader. Do not report more than was granted.
         times.first().map(|times| times.ttl.min(times.granted_ttl))
     };
@@ -81,11 +81,11 @@ pub(super) async fn count_held_leases<N: Tasks>(node: &N) -> Result<i64, Status>
 /// not in this cluster. If the future is dropped, `remains` has those found so far.
 pub(super) async fn find_leases_alive_at_etcd<N: LeaderAccess>(
     node: &N,
-    client: &Client,
+    client: &SourceClient,
     remains: &mut Remains,
 ) -> Result<(), Status> {
     let LeaseLeasesResponse { leases, .. } =
-        client.unary(Method::LeaseLeases.path(), LeaseLeasesRequest {}).await?;
+        client.unary(Method::LeaseLeases, LeaseLeasesRequest {}).await?;
     remains.unexamined_leases = leases.len() as i64;
     for leases in leases.chunks(LEASES_AT_ONCE) {
         let ids: Vec<LeaseId> = leases.iter().map(|lease| LeaseId(lease.id)).collect();
@@ -97,7 +97,7 @@ pub(super) async fn find_leases_alive_at_etcd<N: LeaderAccess>(
         for response in local_requests {
             local_ttls.push(response.await?);
         }
-        let etcd_times = client.lease_times(ids).await?;
+        let etcd_times = client.link().lease_times(ids).await?;
         for (local_ttl, at_etcd) in local_ttls.into_iter().zip(etcd_times) {
             match local_ttl {
                 Some(local_ttl) if at_etcd.ttl > local_ttl => {

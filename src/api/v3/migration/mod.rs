@@ -30,28 +30,53 @@ mod switch;
 use std::rc::Rc;
 
 use bytes::Bytes;
-use urd_base::error::Rejected;
+use urd_base::error::{Rejected, Unavailable};
 use urd_proto::urdpb;
+use urd_rpc::call::Call;
 use urd_rpc::encoded::Encoded;
 use urd_rpc::method::Method;
 use urd_rpc::reply::Reply;
 use urd_rpc::status::Status;
 use urd_store::migration::Phase;
 
-pub(super) use self::admission::admit;
 pub(crate) use self::admission::awaits_etcd_users;
 pub(crate) use self::common::why_incomplete;
 use self::common::{NO_CLIENT, within_ask_timeout};
 pub use self::forwarding::catch_up;
-pub(super) use self::forwarding::{forward_call, is_for_etcd};
+use self::forwarding::{forward_call, is_for_etcd};
 pub use self::guard::guard;
-pub(super) use self::guests::admit_anonymous;
 use super::answers::respond_in_task;
 use super::requests::decode;
+use super::{access, serve_here};
 use crate::node::{ApiNode, LeaderAccess, LogAccess, MaintenanceAccess, StateAccess};
 
+/// Finds the user of a call during a migration, and serves it.
+pub(super) fn dispatch<N: ApiNode>(node: &Rc<N>, call: Call) {
+    if awaits_etcd_users(&**node) {
+        admission::admit(node, call, serve);
+    } else if node.is_auth_enabled() {
+        access::admit(node, call, serve);
+    } else {
+        guests::admit_anonymous(node, call, serve);
+    }
+}
+
+/// Passes an admitted call to etcd or to this member's service. The migration may have ended since.
+pub(super) fn serve<N: ApiNode>(node: &Rc<N>, call: Call) {
+    if !node.state().migration.is_on() {
+        serve_here(node, call);
+    } else if is_for_etcd(call.method, &call.message) {
+        // If the migration ends before etcd has the call, it comes back here.
+        forward_call(node, call, serve);
+    } else if lacks_data(&**node, call.method) {
+        call.reply.fail(Unavailable::Incomplete.into());
+    } else {
+        serve_here(node, call);
+    }
+}
+
 /// Whether a call must fail during a migration, because the data that it needs are incomplete.
-pub(super) fn lacks_data<N: StateAccess>(node: &N, method: Method) -> bool {
+fn lacks_data<N: StateAccess>(node: &N, method: Method) -> bool {
     let migration = &node.state().migration;
     match method {
         // Reads fail during each copy of etcd's snapshot, including a repeated one, and after an

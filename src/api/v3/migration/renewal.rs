@@ -35,7 +35,7 @@ async fn renew_during_migration<N: LeaderAccess>(node: &N, id: LeaseId) -> Lease
         Some(Phase::Copying | Phase::Following) => {}
     }
     let client = migration.client().ok_or(Unavailable::Incomplete)?;
-    match client.keep_alive(id.0).await {
+    match client.keep_alive(id).await {
         Ok(ttl @ 1..) => Ok(Some(ttl)),
         // etcd reports TTL 0 for a lease that does not exist.
         Ok(_) => Ok(None),

@@ -22,6 +22,8 @@ use super::common::{
 use super::switch::take_over;
 use crate::node::{LogAccess, fail_if_damaged, linearizable};
 
+const NEW_COPY: &str = "a newer copy is being installed, which does not need the source: try again when \
+    `urdctl migrate status` says Following";
 const INVALID_BUMP: Status = fixed(Code::InvalidArgument, "urd: --bump-revision is out of range");
 
 pub(super) async fn finish<N: LogAccess>(
@@ -34,9 +36,14 @@ pub(super) async fn finish<N: LogAccess>(
     // Fail early, before the wait for the source. The copy may advance meanwhile, so the revision
     // is read again after it.
     copied_revision(node).await?;
+    let staged_steps = || node.published().view.migration_record().map_or(0, |it| it.staged_steps);
+    let staged_before = staged_steps();
     let unreachable_reason = confirm_source_unreachable(node).await?;
     let checks = vec![named_check("the source does not respond", Ok(unreachable_reason))];
     let Revision(revision) = copied_revision(node).await?;
+    if staged_steps() > staged_before {
+        return Err(precondition_error(NEW_COPY));
+    }
     // Stay well below the bound of revisions: members accept no higher ones from each other.
     let raised_revision = match revision.checked_add(request.bump_revision) {
         Some(raised) if raised.cast_unsigned() <= NUMBER_MAX / 2 => raised,
@@ -75,6 +82,10 @@ pub(super) async fn finish<N: LogAccess>(
 /// too old a cluster version.
 async fn copied_revision<N: LogAccess>(node: &Rc<N>) -> Result<Revision, Status> {
     linearizable(node).await?;
+    if node.published().view.migration_record().is_some_and(|it| !it.steps_to_install().is_empty())
+    {
+        return Err(precondition_error(NEW_COPY));
+    }
     if let Some(reason) = why_incomplete(&**node) {
         return Err(precondition_error(&format!(
             "{reason}; without the source, restore a backup, or the newest \

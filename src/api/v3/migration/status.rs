@@ -2,7 +2,6 @@
 
 use futures_lite::future::zip;
 use urd_base::ids::Revision;
-use urd_client::Client;
 use urd_proto::etcdserverpb as pb;
 use urd_proto::urdpb::{self, Remains, StatusResponse};
 use urd_rpc::method::Method;
@@ -11,6 +10,7 @@ use urd_store::migration::Phase;
 
 use super::common::{ASK_TIMEOUT, DIVERGED, NO_CLIENT, newest_etcd_revision, within_ask_timeout};
 use super::{alarms, hold};
+use crate::migration::source::SourceClient;
 use crate::migration::watchers;
 use crate::node::{LeaderAccess, StateAccess};
 
@@ -38,7 +38,7 @@ pub(super) async fn status<N: LeaderAccess>(node: &N) -> Result<StatusResponse, 
         Ok((Revision(etcd_revision), etcd_version)) => {
             // Followers do not know the leader's errors.
             let diverged = migration.progress().has_diverged.then(|| DIVERGED.to_owned());
-            let failure = migration.recent_failure().or(diverged).unwrap_or_default();
+            let failure = migration.recent_failure(node.now()).or(diverged).unwrap_or_default();
             StatusResponse { etcd_revision, etcd_version, failure, ..response }
         }
         Err(status) => StatusResponse { problem: status.message.into_owned(), ..response },
@@ -71,17 +71,17 @@ pub(super) fn local_status<N: StateAccess>(node: &N) -> StatusResponse {
     }
 }
 
-async fn etcd_revision_and_version(client: &Client) -> Result<(Revision, String), Status> {
+async fn etcd_revision_and_version(client: &SourceClient) -> Result<(Revision, String), Status> {
     let revision = newest_etcd_revision(client, ASK_TIMEOUT).await?;
     let pb::StatusResponse { version, .. } =
-        client.unary(Method::Status.path(), pb::StatusRequest {}).await?;
+        client.unary(Method::Status, pb::StatusRequest {}).await?;
     Ok((revision, version))
 }
 
 /// Finds the watchers and lease holders that remain at etcd, and whether etcd accepts writes again.
 async fn find_remaining_clients<N: LeaderAccess>(
     node: &N,
-    client: &Client,
+    client: &SourceClient,
 ) -> Result<Remains, Status> {
     let mut remains = Remains::default();
     // Ignore errors from etcd here: the status response reports an unreachable etcd, and unchecked

@@ -17,7 +17,7 @@
 //! clusters never accept writes at the same time.
 
 use std::rc::Rc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_lite::future::zip;
@@ -25,13 +25,11 @@ use prost::Message;
 use urd_base::error::Rejected;
 use urd_base::history::Timeline;
 use urd_base::ids::Revision;
-use urd_base::random;
 use urd_base::version::Feature;
-use urd_client::{CALL_TIMEOUT, Client};
 use urd_proto::etcdserverpb::AlarmType;
 use urd_proto::urdpb::{Check, FinishResponse};
 use urd_rpc::reply::response_to;
-use urd_rpc::status::{Code, Status};
+use urd_rpc::status::Status;
 use urd_store::command::CommandKind;
 use urd_store::migration::{End, Finish, MigrationRequest, Phase, SetPhase, Step, TakeOver};
 
@@ -40,6 +38,7 @@ use super::checks::{compare_hashes, named_check, run_checks};
 use super::common::{
     NO_CLIENT, RETRY_PAUSE, newest_etcd_revision, precondition_error, why_incomplete,
 };
+use crate::migration::source::{CALL_TIMEOUT, SourceClient};
 use crate::node::{LogAccess, MaintenanceAccess, with_timeout};
 
 pub(super) const SWITCH_TIMEOUT: Duration = Duration::from_secs(10);
@@ -71,11 +70,11 @@ pub(super) async fn finish<N: LogAccess + MaintenanceAccess>(
         return Err(precondition_error(&format!("{name}: {text}; etcd was not stopped")));
     }
     // Chosen this late so that earlier copies of this cluster's data do not know it.
-    propose_step(node, Step::SwitchOwner(random_number()? as u32)).await?;
+    propose_step(node, Step::SwitchOwner(node.random_number() as u32)).await?;
     let attempt_id = alarms::new_member_id(&**node);
     let on_timeout =
         || Err(precondition_error(&format!("it did not complete within {SWITCH_TIMEOUT:?}")));
-    let begun = Instant::now();
+    let begun = node.now();
     let compares_in_switch = hash_time <= HASH_PAUSE_MAX;
     let mut response = FinishResponse::default();
     let switching = switch(node, &client, attempt_id, compares_in_switch, &mut response);
@@ -85,7 +84,8 @@ pub(super) async fn finish<N: LogAccess + MaintenanceAccess>(
             return Err(precondition_error("another caller has finished the migration"));
         }
     }
-    let (revision, pause_ms) = (Revision(response.revision), elapsed_ms(begun));
+    let revision = Revision(response.revision);
+    let pause_ms = i64::try_from((node.now() - begun).as_millis()).unwrap_or(i64::MAX);
     tracing::info!(revision = revision.0, pause_ms, "the migration is finished");
     if let Err(text) = confirm_last_revision(&client, attempt_id, revision).await {
         tracing::error!("{text}");
@@ -102,7 +102,7 @@ pub(super) async fn finish<N: LogAccess + MaintenanceAccess>(
 /// Step 7, which the leader's guard repeats after a failure. An operator may have disarmed the
 /// alarms since their last check, so etcd must still be at the `copied` revision.
 async fn confirm_last_revision(
-    client: &Client,
+    client: &SourceClient,
     attempt_id: u64,
     copied: Revision,
 ) -> Result<(), String> {
@@ -124,16 +124,11 @@ async fn confirm_last_revision(
     ))
 }
 
-fn random_number() -> Result<u64, Status> {
-    random::unpredictable()
-        .map_err(|error| Status::new(Code::Internal, format!("urd: get a random number: {error}")))
-}
-
 /// Undoes a failed switch, and returns the error for the operator. Succeeds only if the migration
 /// has ended after all, as when its last entry was applied after a timeout.
 async fn give_up<N: LogAccess>(
     node: &Rc<N>,
-    client: &Client,
+    client: &SourceClient,
     attempt_id: u64,
     reason: &str,
 ) -> Result<(), Status> {
@@ -157,7 +152,7 @@ async fn give_up<N: LogAccess>(
 /// failure), and the verdict.
 async fn compare_hashes_after_switch<N: MaintenanceAccess>(
     node: &Rc<N>,
-    client: &Client,
+    client: &SourceClient,
     revision: Revision,
 ) -> (u32, Check) {
     let name = "HashKV after the switch";
@@ -175,7 +170,7 @@ async fn compare_hashes_after_switch<N: MaintenanceAccess>(
 /// although this call fails.
 async fn switch<N: LogAccess + MaintenanceAccess>(
     node: &Rc<N>,
-    client: &Client,
+    client: &SourceClient,
     attempt_id: u64,
     compares_hashes: bool,
     response: &mut FinishResponse,
@@ -228,7 +223,7 @@ async fn switch<N: LogAccess + MaintenanceAccess>(
 }
 
 /// A write at etcd after the last copied revision would be missing in this cluster.
-async fn check_writes_stopped(client: &Client, attempt_id: u64) -> Result<(), Status> {
+async fn check_writes_stopped(client: &SourceClient, attempt_id: u64) -> Result<(), Status> {
     let (raised, takes_writes) =
         zip(alarms::raised_by_switch(client), alarms::takes_writes(client)).await;
     let raised = raised?;
@@ -249,10 +244,6 @@ async fn check_writes_stopped(client: &Client, attempt_id: u64) -> Result<(), St
     Ok(())
 }
 
-fn elapsed_ms(begun: Instant) -> i64 {
-    i64::try_from(begun.elapsed().as_millis()).unwrap_or(i64::MAX)
-}
-
 pub(super) enum UndoOutcome {
     Undone,
     /// Nothing was undone, because this cluster takes writes already.
@@ -266,7 +257,7 @@ pub(super) enum UndoOutcome {
 /// etcd does not respond, so the alarms may still be raised.
 pub(super) async fn undo_switch<N: LogAccess>(
     node: &Rc<N>,
-    client: &Client,
+    client: &SourceClient,
     attempt_ids: &[u64],
 ) -> Result<UndoOutcome, Status> {
     while let Err(status) = set_phase(node, Phase::Following).await {
@@ -277,10 +268,10 @@ pub(super) async fn undo_switch<N: LogAccess>(
         }
         node.sleep(RETRY_PAUSE).await;
     }
-    let begun = Instant::now();
+    let begun = node.now();
     while let Err(status) = alarms::disarm(client, attempt_ids).await {
         tracing::warn!(reason = %status.message, "cannot unblock writes in etcd yet");
-        if begun.elapsed() > SWITCH_TIMEOUT {
+        if node.now() - begun > SWITCH_TIMEOUT {
             return Err(status);
         }
         node.sleep(RETRY_PAUSE).await;
@@ -301,7 +292,7 @@ pub(super) async fn take_over<N: LogAccess>(
     if !node.published().view.members().version().has(Feature::Histories) {
         return propose_step(node, end.into()).await;
     }
-    let Timeline(timeline) = Timeline::from_random(random_number()?);
+    let Timeline(timeline) = Timeline::from_random(node.random_number());
     propose_step(node, Step::TakeOver(TakeOver { timeline, end: Some(end), undone_switches })).await
 }
 

@@ -53,7 +53,7 @@ use self::sizes::STEP_BYTES;
 use self::stream::{CLIENT_GONE, WatchStreamEnd};
 use super::access;
 use super::requests::decode;
-use super::waits::until_leaderless_or_migration_aborted;
+use super::waits::until_unable_to_serve;
 use crate::node::{DAMAGED, LeaderAccess, Tasks, WatchAccess, fail_if_damaged, poll_done};
 
 /// Requests that a stream takes before other tasks run.
@@ -86,8 +86,7 @@ pub fn watch<N: LeaderAccess + WatchAccess>(
         prefetch: None,
     };
     node.spawn_with(|node| async move {
-        let must_end =
-            async { Err(until_leaderless_or_migration_aborted(&*node, needs_leader).await) };
+        let must_end = async { Err(until_unable_to_serve(&*node, needs_leader).await) };
         let Err(end) = or(must_end, task.run()).await;
         let hub = &node.state().watchers;
         hub.borrow_mut().close(stream_id);

@@ -54,6 +54,8 @@ impl RaftlessMember {
             // Each request gets its response at once.
             tick: Duration::MAX,
             scrubs: Arc::default(),
+            migration: Arc::default(),
+            seed: 1,
             defragmentations: None,
             on_damage: Box::new(|damage| panic!("the store is in the heap: {damage}")),
         });

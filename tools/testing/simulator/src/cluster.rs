@@ -12,9 +12,9 @@ mod operator;
 mod operator_progress;
 mod repairs;
 mod restarts;
+mod route;
 mod take_over;
 
-use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
@@ -27,6 +27,7 @@ use urd_base::ids::{Index, MemberId};
 use urd_base::version::FIRST;
 use urd_member::PeerEvent;
 use urd_proto::etcdserverpb::Member as Record;
+use urd_store::View;
 use urd_store::lease::LeaseChange;
 
 use self::event::ScheduledEvent;
@@ -43,7 +44,6 @@ use super::process::{Process, ProcessEnd};
 use super::settings::{Canary, MILLISECOND, Settings, Time};
 use super::shards::ShardResults;
 use super::sites::{Site, Sites};
-use super::standby::source::SourceCluster;
 use super::truth::ObservedHistory;
 use super::versions::ProgramVersions;
 use super::violation::{ClusterChecker, ClusterViolation};
@@ -65,8 +65,8 @@ pub(super) struct SimulatedCluster {
     clients: Clients,
     watchers: Watchers,
     truth: ObservedHistory,
-    /// The cluster that this one copies as a standby.
-    source: Option<Rc<RefCell<SourceCluster>>>,
+    /// In a cluster of a migration: the members' views, which its run checks instead of `truth`.
+    unchecked_views: Option<Vec<(u64, View)>>,
     judge: Judge,
     admin: Admin,
     operator: Operator,
@@ -102,7 +102,7 @@ impl SimulatedCluster {
             clients: Clients::new(&settings),
             watchers: Watchers::new(settings.watchers, splits, &mut rng),
             truth: ObservedHistory::default(),
-            source: None,
+            unchecked_views: None,
             judge: Judge::new(),
             admin: Admin::new(settings.members),
             operator: Operator::default(),
@@ -274,8 +274,9 @@ impl SimulatedCluster {
         ClusterChecker::Protocol.check(read)?;
         let entries = process.take_entries();
         let (mut effects, results) = process.take_effects();
-        if let Some(source) = &self.source {
-            source.borrow_mut().judge(id, &mut effects, now)?;
+        if let Some(views) = &mut self.unchecked_views {
+            views.extend(effects.views.drain(..).map(|view| (id, view)));
+            effects.leases.clear();
         }
         ClusterChecker::Permissions.check(self.judge_access(id, entries, &effects, &results))?;
         self.carry_out(id, effects)?;

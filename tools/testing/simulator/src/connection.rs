@@ -126,6 +126,10 @@ impl ClientEnd {
         });
     }
 
+    pub(super) fn is_cancelled(&self) -> bool {
+        self.0.borrow().is_cancelled
+    }
+
     /// Takes the next response, with the index of the newest published entry at the time at which
     /// it was sent.
     pub(super) fn receive(&self) -> Option<(Bytes, Index)> {

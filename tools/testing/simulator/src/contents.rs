@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
-use std::ops::ControlFlow;
+use std::ops::{ControlFlow, RangeInclusive};
 
 use urd_base::ids::{LeaseId, Revision};
 use urd_proto::etcdserverpb::AlarmType;
@@ -38,8 +38,23 @@ impl KeyChanges {
         Self(changes)
     }
 
+    /// Adds the changes of `view` that come `after` a revision.
+    pub(super) fn extend(&mut self, view: &View, after: i64) {
+        self.0.extend(stored_changes(view).into_iter().filter(|change| change.revision > after));
+    }
+
+    pub(super) fn until(&self, revision: i64) -> Self {
+        Self(self.0.iter().take_while(|change| change.revision <= revision).cloned().collect())
+    }
+
+    pub(super) fn all_begin_with_a_put(&self, mut revisions: RangeInclusive<i64>) -> bool {
+        revisions.all(|revision| {
+            self.0.iter().any(|it| (it.revision, it.sub) == (revision, 0) && it.version > 0)
+        })
+    }
+
     /// The changes up to `revision` that a compaction to `compacted` keeps.
-    pub(super) fn kept(&self, revision: i64, compacted: i64) -> Vec<Change> {
+    fn kept(&self, revision: i64, compacted: i64) -> Vec<Change> {
         let end = self.0.partition_point(|change| change.revision <= revision);
         compact(&self.0[..end], compacted)
     }

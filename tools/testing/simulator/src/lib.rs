@@ -40,8 +40,8 @@
 //! responses in parts, and [`probes`] read leases and v2's keys, and log in.
 //!
 //! Half of the seeds have a [`Sequel`]: a restore from a backup, a conversion to the format of
-//! release 0.1.0 and back, or a standby cluster that copies the run and takes over. Each copy must
-//! have the changes that the run has published (`contents`).
+//! release 0.1.0 and back, or a migration of the data to standby clusters (`cluster/take_over`).
+//! Each copy must have the changes that its original has published (`contents`).
 //!
 //! One seed in eight ends with a second, small cluster, whose clients compete for a lock
 //! ([`lockers`]).

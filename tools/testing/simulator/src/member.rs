@@ -9,6 +9,7 @@ use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
 use fastrand::Rng;
+use urd_api::migration::source::SourceClient;
 use urd_base::ids::{Index, MemberId};
 use urd_engine::Engine;
 use urd_member::raft::replay::ApplyObserver;
@@ -99,6 +100,8 @@ pub(super) struct SimulatedMember {
     pub(super) is_gone: bool,
     /// Clock drift in parts per million.
     pub(super) drift: i64,
+    /// `--migrate-from`.
+    pub(super) source: Option<SourceClient>,
     sites: Rc<Sites>,
 }
 
@@ -124,6 +127,7 @@ impl SimulatedMember {
             is_raised: false,
             is_gone: false,
             drift: rng.i64(-drift..=drift) + too_fast,
+            source: None,
             sites: Rc::clone(sites),
         };
         member.set_up_disk(settings, rng);
@@ -258,7 +262,7 @@ impl SimulatedMember {
             self.damage.decay.attach(&self.disk);
         }
         // A planted bug that loses the end of the log has to show in the data.
-        let known_end = if settings.is_for_canary {
+        let known_end = if settings.is_for_canary() {
             LogPosition::default()
         } else {
             self.damage.known_end.get()
@@ -280,6 +284,7 @@ impl SimulatedMember {
                     restarter,
                     understands: choose(self.id, self.incarnation, is_newest, settings.seed),
                     learners_max: 1,
+                    source: self.source.clone(),
                     now,
                 };
                 match Process::new(start, driver, entries, rng) {

@@ -8,6 +8,8 @@ use std::time::{Duration, Instant};
 
 use fastrand::Rng;
 use raft::eraftpb::Message;
+use urd_api::migration::Migration;
+use urd_api::migration::source::SourceClient;
 use urd_base::history::DirectoryId;
 use urd_base::ids::MemberId;
 use urd_base::version::Feature;
@@ -33,7 +35,7 @@ use super::job::SimulatedJob;
 use super::restarter::SimulatedRestarter;
 use super::scrub::ScrubbedFiles;
 use super::settings::Settings;
-use super::shards::{ShardResults, Shards};
+use super::shards::{ShardResults, Shards, ShardsStart};
 use super::sites::{Site, Sites};
 use super::v2;
 use super::versions::ProgramVersions;
@@ -118,6 +120,8 @@ pub(super) struct ProcessStart<'a> {
     pub(super) understands: Version,
     /// `--max-learners`.
     pub(super) learners_max: u64,
+    /// `--migrate-from`.
+    pub(super) source: Option<SourceClient>,
     pub(super) now: Instant,
 }
 
@@ -128,8 +132,17 @@ impl Process {
         entries: AppliedEntries,
         rng: &mut Rng,
     ) -> Result<Self, ProcessEnd> {
-        let ProcessStart { id, settings, sites, disk, restarter, understands, learners_max, now } =
-            start;
+        let ProcessStart {
+            id,
+            settings,
+            sites,
+            disk,
+            restarter,
+            understands,
+            learners_max,
+            source,
+            now,
+        } = start;
         let published = Published {
             view: driver.publish(),
             term: driver.node().term(),
@@ -156,15 +169,12 @@ impl Process {
             now,
         );
         let of_member = member_settings(id, settings, sites, understands, rng.usize(1..=6));
-        let shards = Shards::new(
-            &of_member,
-            settings,
-            sites,
-            &world.publication,
-            &restarter,
-            learners_max,
-            now,
-        );
+        // Two standbys must draw different owners for their switches.
+        let seed = if source.is_some() { rng.u64(..) } else { id };
+        let migration = Arc::new(Migration::new(source));
+        let start = ShardsStart { learners_max, migration, seed, now };
+        let shards =
+            Shards::new(&of_member, settings, sites, &world.publication, &restarter, start);
         let defragmentations = Arc::clone(&shards.defragmentations);
         let member = Member::new(world, of_member, driver, disk.clone(), defragmentations)
             .map_err(|failure| ProcessEnd::of(failure, &restarter))?;

@@ -10,7 +10,7 @@ pub enum Sequel {
     /// The stopped members' files are read, and converted to the format of release 0.1.0. Their
     /// next start converts them back.
     Downgrade,
-    /// A second cluster copies the history of the run, while faults happen, and then takes over.
+    /// The data become those of a source, which standby clusters copy and take over from.
     Standby,
 }
 

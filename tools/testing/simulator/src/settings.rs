@@ -60,6 +60,16 @@ pub enum Canary {
     ReadAtDeposedLeader,
     /// A lock call that has ended deletes its key even if another call has written it since.
     LateLockCleanup,
+    /// A standby does not see the alarms of another standby's switch.
+    IgnoreOtherSwitch,
+    /// A standby cannot compare its last changes with the source's.
+    SkipSamples,
+    /// A standby's member installs a download that it began in an earlier term.
+    StaleDownload,
+    /// The source lets leases expire after a switch has stopped its writes.
+    ExpireDespiteAlarm,
+    /// A standby takes the leases that the source still renews for expired.
+    ReleaseHeldLeases,
 }
 
 impl Canary {
@@ -72,7 +82,8 @@ impl Canary {
     #[must_use]
     pub fn checkers(self) -> &'static [ClusterChecker] {
         use ClusterChecker::{
-            EqualData, Leases, Linearizability, Locks, OneLeader, Permissions, Responses, Watches,
+            Copies, EqualData, Leases, Linearizability, Locks, OneLeader, OneWriter, Permissions,
+            Responses, Watches,
         };
         match self {
             // A lost entry shows as other data at its index, or as a lost write.
@@ -89,7 +100,9 @@ impl Canary {
             | Self::ReadAtDeposedLeader => &[Linearizability],
             Self::SplitRevision => &[Watches],
             Self::FastClocks => &[Leases],
-            Self::LateLockCleanup => &[Locks],
+            Self::LateLockCleanup | Self::ReleaseHeldLeases => &[Locks],
+            Self::IgnoreOtherSwitch | Self::ExpireDespiteAlarm => &[OneWriter],
+            Self::SkipSamples | Self::StaleDownload => &[Copies],
             Self::ReadWithoutPermission => &[Permissions],
         }
     }
@@ -224,9 +237,8 @@ pub struct Settings {
     pub links: Links,
     pub faults: Faults,
     pub canary: Option<Canary>,
-    /// Whether the settings were made for a planted bug. It stays true in the run that leaves the
-    /// bug out.
-    pub is_for_canary: bool,
+    /// The planted bug for which the settings were made, even in the run that leaves it out.
+    pub sharpened_for: Option<Canary>,
     pub space: Space,
     pub scale: Scale,
     pub sites: sites::Odds,
@@ -285,6 +297,10 @@ impl Space {
 }
 
 impl Settings {
+    pub(super) fn is_for_canary(&self) -> bool {
+        self.sharpened_for.is_some()
+    }
+
     /// Work that a pass spends on applying entries. With the lower values, most entries take
     /// several passes.
     pub(super) fn apply_work(&self) -> usize {
@@ -294,7 +310,7 @@ impl Settings {
     /// Memory of unwritten changes after which a checkpoint begins. With the lower value, members
     /// wait for their checkpoints.
     pub(super) fn heap_bytes(&self) -> u64 {
-        let is_small = self.seed % 8 == 5 && self.faults.kill > 0 && !self.is_for_canary;
+        let is_small = self.seed % 8 == 5 && self.faults.kill > 0 && !self.is_for_canary();
         if is_small { 16 << 10 } else { self.scale.bounds.heap_bytes }
     }
 
@@ -316,7 +332,7 @@ impl Settings {
     /// A member's `--leader-priority`. They differ in a quarter of the runs with several kinds of
     /// faults.
     pub(super) fn priority(&self, member: u64) -> u32 {
-        let differ = self.seed % 4 == 3 && self.faults.kill > 0 && !self.is_for_canary;
+        let differ = self.seed % 4 == 3 && self.faults.kill > 0 && !self.is_for_canary();
         if differ { Rng::with_seed(self.seed ^ member << 32).u32(0..3) } else { 1 }
     }
 
@@ -346,7 +362,7 @@ impl Settings {
             links: Links::of(&mut rng, tick),
             faults: Faults::of(&mut rng, tick),
             canary,
-            is_for_canary: canary.is_some(),
+            sharpened_for: canary,
             space: Space::default(),
             scale: Scale::default(),
             sites: sites::Odds::new(),
@@ -488,6 +504,15 @@ impl Settings {
                 // The lockers' cluster draws its own faults, as in any seed.
                 self.duration = 0;
                 self.has_lockers = true;
+            }
+            Canary::IgnoreOtherSwitch
+            | Canary::SkipSamples
+            | Canary::StaleDownload
+            | Canary::ExpireDespiteAlarm
+            | Canary::ReleaseHeldLeases => {
+                self.shorten();
+                self.duration = 0;
+                self.sequel = Some(Sequel::Standby);
             }
             Canary::FastClocks | Canary::ReadWithoutPermission => {}
         }

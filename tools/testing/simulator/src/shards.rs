@@ -13,6 +13,7 @@ use bytes::Bytes;
 use fastrand::Rng;
 use prost::Message;
 use urd_api::limits::ServiceLimits;
+use urd_api::migration::Migration;
 use urd_api::node::{LogAccess, StateAccess, Tasks};
 use urd_api::quota;
 use urd_api::scrubs::Scrubs;
@@ -100,6 +101,13 @@ pub(super) struct Shards {
     restarter: Rc<SimulatedRestarter>,
 }
 
+pub(super) struct ShardsStart {
+    pub(super) learners_max: u64,
+    pub(super) migration: Arc<Migration>,
+    pub(super) seed: u64,
+    pub(super) now: Instant,
+}
+
 impl Shards {
     pub(super) fn new(
         of_member: &MemberSettings,
@@ -107,9 +115,10 @@ impl Shards {
         sites: &Sites,
         publication: &Arc<Publication>,
         restarter: &Rc<SimulatedRestarter>,
-        learners_max: u64,
-        now: Instant,
+        start: ShardsStart,
     ) -> Self {
+        let ShardsStart { learners_max, migration, seed, now } = start;
+        migration.update_progress(&publication.load().view);
         let tick = Duration::from_micros(settings.tick);
         let limits = ServiceLimits {
             watch_progress_interval: 5 * tick,
@@ -142,6 +151,8 @@ impl Shards {
                 request_timeout: of_member.request_timeout,
                 tick,
                 scrubs: Arc::clone(&scrubs),
+                migration: Arc::clone(&migration),
+                seed,
                 defragmentations: Some(Arc::clone(&defragmentations)),
                 on_damage: Box::new(move |damage| restarter.read_failed(damage)),
             });
@@ -334,6 +345,7 @@ impl Shards {
 
     /// The member has sent responses. Some reach their shards now.
     pub(super) fn receive(&mut self, responses: Vec<(usize, ShardResponse)>, rng: &mut Rng) {
+        self.first().state().migration.update_progress(&self.first().published().view);
         for (shard, response) in responses {
             self.shards[shard].responses.push_back(response);
         }
@@ -373,7 +385,7 @@ impl Shards {
 
     fn end_call(&mut self, requester: Requester, client: &ClientEnd) {
         let Some(CallStatus::Sent(status, index)) = client.status() else {
-            panic!("a call was dropped without a response");
+            return assert!(client.is_cancelled(), "a call was dropped without a response");
         };
         let (id, user, call) = match requester {
             Requester::Client { id, user, call } => (id, user, call),

@@ -254,3 +254,28 @@ fn finds_a_late_cleanup_that_deletes_the_key_of_a_holder() {
 fn finds_a_revision_that_is_split() {
     finds(Canary::SplitRevision, 0);
 }
+
+#[test]
+fn finds_two_standbys_that_both_take_over() {
+    finds(Canary::IgnoreOtherSwitch, 0);
+}
+
+#[test]
+fn finds_a_standby_that_mixes_two_histories() {
+    finds(Canary::SkipSamples, 0);
+}
+
+#[test]
+fn finds_an_older_download_that_replaces_a_newer_copy() {
+    finds(Canary::StaleDownload, 0);
+}
+
+#[test]
+fn finds_a_lease_that_expires_at_a_stopped_source() {
+    finds(Canary::ExpireDespiteAlarm, 0);
+}
+
+#[test]
+fn finds_a_lock_with_a_holder_in_each_cluster() {
+    finds(Canary::ReleaseHeldLeases, 0);
+}

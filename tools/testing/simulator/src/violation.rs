@@ -28,6 +28,8 @@ pub enum ClusterChecker {
     RealDisk,
     /// Backups, converted files and standby clusters have the data of their original.
     Copies,
+    /// After a switch, only the cluster that has taken over changes keys.
+    OneWriter,
     /// A term has one leader.
     OneLeader,
     /// After a fault of the leader, another member leads in time.

@@ -31,8 +31,12 @@ impl SimulatedCluster {
             self.upgrade_refused();
             self.mend_stopped_cluster();
         }
-        self.free_space();
-        self.inspect();
+        // A migration's alarms must stay, and during a copy its members hash different parts of one
+        // revision.
+        if self.unchecked_views.is_none() {
+            self.free_space();
+            self.inspect();
+        }
         self.after(self.settings.tick, ScheduledEvent::Admin);
         let leaders: Vec<u64> = self.members.keys().copied().collect();
         leaders.into_iter().try_for_each(|id| self.work(id))
@@ -41,8 +45,7 @@ impl SimulatedCluster {
     /// Now and then the operator requests hashes, a scrub or a downgrade. After the faults, each
     /// member whose files have decayed is scrubbed.
     fn inspect(&mut self) {
-        // During a copy, the members of a standby hash different parts of one revision.
-        if self.settings.is_for_canary || self.source.is_some() {
+        if self.settings.is_for_canary() {
             return;
         }
         let downgrades =

@@ -82,12 +82,7 @@ impl SimulatedCluster {
         backup.convert(earlier, &changes, rng)?;
         earlier.restore(&MemoryDisk::new(BLOCK), sizes, rng.u64(1..1_000_000), &changes)?;
         let known = backup.original.members();
-        let origin = known.history().map_or(Origin::from_random(rng.u64(..)), |it| it.origin);
-        let log = LogId {
-            origin,
-            timeline: Timeline::from_random(rng.u64(..)),
-            assigned_by_upgrade: false,
-        };
+        let log = restored_log(&backup, rng);
         let mut fingerprints = Vec::new();
         for id in self.running() {
             self.lose(id, Loss::Power);
@@ -117,6 +112,25 @@ impl SimulatedCluster {
         Ok(fingerprints
             .iter()
             .try_for_each(|it| same("the seed of a founder", it, &fingerprints[0]))?)
+    }
+
+    /// Gives the members of a cluster that has not started yet the data of `backup`.
+    pub(super) fn restore_new(
+        &self,
+        backup: &Backup,
+        changes: &KeyChanges,
+        rng: &mut Rng,
+    ) -> Checking<()> {
+        let log = restored_log(backup, rng);
+        for disk in self.members.values().map(|member| &member.disk) {
+            let mut store = backup.restore(disk, self.settings.scale.engine, 0, changes)?;
+            store.begin_cluster(&self.first)?;
+            store.record_bootstrap(log)?;
+            let options =
+                LogOptions { segment_bytes: self.settings.segment_bytes, salt: rng.u64(..) };
+            drive(disk, write_member(disk, store, options)).expect(POWER)?;
+        }
+        Ok(())
     }
 
     /// Kills a member, and converts its files as `urdutl downgrade` does, if the cluster version
@@ -166,6 +180,12 @@ impl SimulatedCluster {
         replay::replay_all(&entries, Index(commit), MemberId(id), &mut store)?;
         Ok(store.view())
     }
+}
+
+fn restored_log(backup: &Backup, rng: &mut Rng) -> LogId {
+    let history = backup.original.members().history();
+    let origin = history.map_or(Origin::from_random(rng.u64(..)), |it| it.origin);
+    LogId { origin, timeline: Timeline::from_random(rng.u64(..)), assigned_by_upgrade: false }
 }
 
 /// Writes the checkpoint of a restored store, and an empty log after it.

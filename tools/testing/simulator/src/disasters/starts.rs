@@ -301,6 +301,7 @@ fn open(site: &mut DisasterSite, machine: usize) -> Result<(), Violation> {
         restarter: Rc::new(SimulatedRestarter::new(directory.disk.clone(), facts)),
         understands: SUPPORTED_VERSIONS.highest,
         learners_max: 5,
+        source: None,
         now: clock,
     };
     match Process::new(start, driver, entries, &mut site.rng) {

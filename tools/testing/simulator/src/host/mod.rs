@@ -77,6 +77,9 @@ pub struct ShardParts {
     /// Interval of the checks for timeouts.
     pub tick: Duration,
     pub scrubs: Arc<Scrubs>,
+    pub migration: Arc<Migration>,
+    /// For the shard's random numbers.
+    pub seed: u64,
     /// `None` if the member has no files, so that a defragmentation ends at once.
     pub defragmentations: Option<Arc<DefragmentationRequests>>,
     /// Called when a read finds corrupt data.
@@ -112,7 +115,7 @@ impl HostedShard {
             limits,
             started: BEGIN,
             origins: Origins::default(),
-            migration: Arc::new(Migration::new(None)),
+            migration: parts.migration,
             authenticator: Authenticator::new(Arc::new(tokens), PASSWORD_COST, u64::MAX),
             slow_calls: Rc::new(SlowCalls::new(slow)),
             sampler: Rc::default(),
@@ -135,7 +138,7 @@ impl HostedShard {
             defragmentations: parts.defragmentations,
             on_damage: parts.on_damage,
         };
-        let shard = Shard::new(host, state, member.0);
+        let shard = Shard::new(host, state, parts.seed);
         shard.start();
         Self(shard)
     }

@@ -66,6 +66,8 @@ fn change_log_level(store: &Store) -> (StatusCode, bool) {
         request_timeout: LIMITS.request_timeout(),
         tick: Duration::MAX,
         scrubs: Arc::default(),
+        migration: Arc::default(),
+        seed: 1,
         defragmentations: None,
         on_damage: Box::new(move |_| report.set(true)),
     });

@@ -91,6 +91,7 @@ impl SimulatedServer {
             restarter: Rc::new(SimulatedRestarter::new(disk.clone(), RestartFacts::default())),
             understands: SUPPORTED_VERSIONS.highest,
             learners_max: 5,
+            source: None,
             now,
         };
         let process =

@@ -1,0 +1,139 @@
+//! The cluster that a migration copies, as the replicator and the switch see it.
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_lite::{Stream, StreamExt};
+use prost::Message;
+use urd_base::error::Rejected;
+use urd_base::ids::LeaseId;
+use urd_proto::etcdserverpb::{
+    AuthenticateRequest, AuthenticateResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
+    LeaseTimeToLiveResponse, StatusResponse,
+};
+use urd_rpc::method::Method;
+use urd_rpc::status::{Code, Status};
+
+/// The timeout of a call to the source, unless its caller needs another one.
+pub const CALL_TIMEOUT: Duration = Duration::from_secs(7);
+
+pub type SourceCall<'a, T> = Pin<Box<dyn Future<Output = T> + 'a>>;
+/// The encoded responses of a call. None follows an error, and dropping them ends the call.
+pub type Responses = Pin<Box<dyn Stream<Item = Result<Bytes, Status>>>>;
+/// Each endpoint's URL, with its response or the reason why there is none.
+pub type PerEndpoint<T, E = String> = Vec<(String, Result<T, E>)>;
+
+/// Why an endpoint of the source cannot be used.
+pub enum UnusableEndpoint {
+    Learner,
+    Silent(String),
+}
+
+/// The connection to the source. The server has a gRPC client behind it, and the simulator a second
+/// cluster. A call that has failed or was dropped may still take effect.
+pub trait SourceLink: Send + Sync {
+    /// Fails with `Unavailable` if no endpoint responds in time.
+    fn call(
+        &self,
+        timeout: Duration,
+        method: Method,
+        request: Bytes,
+    ) -> SourceCall<'_, Result<Bytes, Status>>;
+
+    /// Like `call`, but with a client's `token` instead of the credentials of `--migrate-from-user`.
+    fn call_as(
+        &self,
+        token: Option<Bytes>,
+        timeout: Duration,
+        method: Method,
+        request: Bytes,
+    ) -> SourceCall<'_, Result<Bytes, Status>>;
+
+    /// Opens a call with a stream of responses. It stays with one process of the source.
+    fn open(&self, method: Method, request: Bytes) -> SourceCall<'_, Result<Responses, Status>>;
+
+    /// The TTLs of each lease, in the order of `ids`. The granted one is 0 for a missing lease.
+    fn lease_times(
+        &self,
+        ids: Vec<LeaseId>,
+    ) -> SourceCall<'_, Result<Vec<LeaseTimeToLiveResponse>, Status>>;
+
+    fn statuses(&self) -> SourceCall<'_, PerEndpoint<StatusResponse, UnusableEndpoint>>;
+
+    /// The page `/metrics`.
+    fn metrics(&self) -> SourceCall<'_, PerEndpoint<Bytes>>;
+
+    /// Uses only endpoints of the cluster with this id from now on.
+    fn stay_with(&self, cluster: u64);
+
+    /// The URLs, for messages.
+    fn endpoints(&self) -> &str;
+}
+
+/// Makes typed calls over a [`SourceLink`].
+#[derive(Clone)]
+pub struct SourceClient(Arc<dyn SourceLink>);
+
+impl SourceClient {
+    pub fn new(link: Arc<dyn SourceLink>) -> Self {
+        Self(link)
+    }
+
+    pub fn link(&self) -> &dyn SourceLink {
+        &*self.0
+    }
+
+    pub async fn unary<Q: Message, A: Message + Default>(
+        &self,
+        method: Method,
+        request: Q,
+    ) -> Result<A, Status> {
+        self.unary_within(CALL_TIMEOUT, method, request).await
+    }
+
+    pub async fn unary_within<Q: Message, A: Message + Default>(
+        &self,
+        timeout: Duration,
+        method: Method,
+        request: Q,
+    ) -> Result<A, Status> {
+        decode(self.0.call(timeout, method, request.encode_to_vec().into()).await?)
+    }
+
+    pub async fn streaming<Q: Message, A: Message + Default>(
+        &self,
+        method: Method,
+        request: Q,
+    ) -> Result<impl Stream<Item = Result<A, Status>> + Unpin + use<Q, A>, Status> {
+        let responses = self.0.open(method, request.encode_to_vec().into()).await?;
+        Ok(responses.map(|response| decode(response?)))
+    }
+
+    /// Whether authentication is enabled, as of a linearizable read. Tries a login without a name,
+    /// which works with any etcd.
+    pub async fn is_auth_enabled(&self) -> Result<bool, Status> {
+        let status = match self.unary(Method::Authenticate, AuthenticateRequest::default()).await {
+            Ok(AuthenticateResponse { .. }) => return Ok(true),
+            Err(status) => status,
+        };
+        match Rejected::from_text(&status.message) {
+            Some(Rejected::AuthNotEnabled) => Ok(false),
+            Some(Rejected::AuthFailed | Rejected::NoPasswordUser) => Ok(true),
+            _ => Err(status),
+        }
+    }
+
+    /// Renews a lease. Returns its TTL in seconds, or 0 if the lease does not exist.
+    pub async fn keep_alive(&self, id: LeaseId) -> Result<i64, Status> {
+        let request = LeaseKeepAliveRequest { id: id.0 };
+        let response = self.streaming(Method::LeaseKeepAlive, request).await?.next().await;
+        let no_response = || Err(Status::new(Code::Unavailable, "no response"));
+        response.unwrap_or_else(no_response).map(|it: LeaseKeepAliveResponse| it.ttl)
+    }
+}
+
+fn decode<A: Message + Default>(response: Bytes) -> Result<A, Status> {
+    A::decode(response).map_err(|error| Status::new(Code::Internal, error.to_string()))
+}

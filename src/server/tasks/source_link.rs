@@ -1,0 +1,96 @@
+//! Connects a migration to its source through the gRPC client.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_lite::{StreamExt, stream};
+use urd_api::migration::source::{
+    PerEndpoint, Responses, SourceCall, SourceClient, SourceLink, UnusableEndpoint,
+};
+use urd_base::ids::LeaseId;
+use urd_client::{Client, EndpointError, Metadata, Raw};
+use urd_proto::etcdserverpb::{LeaseTimeToLiveResponse, StatusResponse};
+use urd_rpc::{Method, Status};
+
+struct ClientLink(Client);
+
+pub fn over(client: Client) -> SourceClient {
+    SourceClient::new(Arc::new(ClientLink(client)))
+}
+
+impl SourceLink for ClientLink {
+    fn call(
+        &self,
+        timeout: Duration,
+        method: Method,
+        request: Bytes,
+    ) -> SourceCall<'_, Result<Bytes, Status>> {
+        Box::pin(async move {
+            let Raw(response) = self.0.unary_within(timeout, method.path(), Raw(request)).await?;
+            Ok(response)
+        })
+    }
+
+    fn call_as(
+        &self,
+        token: Option<Bytes>,
+        timeout: Duration,
+        method: Method,
+        request: Bytes,
+    ) -> SourceCall<'_, Result<Bytes, Status>> {
+        Box::pin(async move {
+            self.0.reach(timeout).await?;
+            let metadata = Metadata { token, needs_leader: false };
+            Ok(self.0.forward(method.path(), metadata, request).await?)
+        })
+    }
+
+    fn open(&self, method: Method, request: Bytes) -> SourceCall<'_, Result<Responses, Status>> {
+        Box::pin(async move {
+            let (path, request) = (method.path(), Raw(request));
+            // Keep the sender, because etcd ends a watch when its requests end.
+            let call = if method.streams_requests() {
+                let (requests, responses) = self.0.streaming::<_, Raw>(path, request).await?;
+                (Some(requests), responses)
+            } else {
+                (None, self.0.server_streaming(path, request).await?)
+            };
+            let responses = stream::unfold(call, |mut call| async move {
+                let response = call.1.next().await?;
+                Some((response.map(|Raw(bytes)| bytes).map_err(Status::from), call))
+            });
+            Ok(responses.fuse().boxed_local())
+        })
+    }
+
+    fn lease_times(
+        &self,
+        ids: Vec<LeaseId>,
+    ) -> SourceCall<'_, Result<Vec<LeaseTimeToLiveResponse>, Status>> {
+        Box::pin(async { Ok(self.0.lease_times(ids).await?) })
+    }
+
+    fn statuses(&self) -> SourceCall<'_, PerEndpoint<StatusResponse, UnusableEndpoint>> {
+        let unusable = |error| match error {
+            EndpointError::Learner => UnusableEndpoint::Learner,
+            other => UnusableEndpoint::Silent(other.to_string()),
+        };
+        Box::pin(async move {
+            let statuses = self.0.statuses().await.into_iter();
+            statuses.map(|(url, status)| (url, status.map_err(unusable))).collect()
+        })
+    }
+
+    fn metrics(&self) -> SourceCall<'_, PerEndpoint<Bytes>> {
+        Box::pin(self.0.get_each("/metrics"))
+    }
+
+    fn stay_with(&self, cluster: u64) {
+        self.0.stay_with(cluster);
+    }
+
+    fn endpoints(&self) -> &str {
+        self.0.endpoints()
+    }
+}
