@@ -218,8 +218,12 @@ cases! {
     }
     takeover {
         data_directory_of_etcd,
+        each_etcd_by_carrier,
+        each_etcd_in_place,
+        each_etcd_live,
         joining_etcd,
         takeover_member_by_member,
+        takeover_needs_the_release,
         takeover_of_a_restore,
         takeover_of_one_member,
         takeover_under_kills,
