@@ -107,6 +107,7 @@ pub(super) fn encode(command: &Command) -> (CommandKind, Bytes) {
         Command::Compaction(it) => (CommandKind::Compaction, it.encode_to_vec()),
         Command::LeaseGrant(it) => (CommandKind::LeaseGrant, it.encode_to_vec()),
         Command::LeaseRevoke(it) => (CommandKind::LeaseRevoke, it.encode_to_vec()),
+        Command::LeaseExpiry(it) => (CommandKind::LeaseExpiry, it.encode_to_vec()),
         Command::MemberPublish(it) => (CommandKind::MemberPublish, it.encode_to_vec()),
         Command::Identify(it) => (CommandKind::Identify, it.encode_to_vec()),
         other => unreachable!("nobody proposes {other:?}"),

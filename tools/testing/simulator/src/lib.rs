@@ -101,7 +101,9 @@ mod world;
 pub use self::coverage::{PathCount, PathCoverage};
 pub use self::faults::{Fault, FaultCounts};
 pub use self::planted::{PlantedBug, SeedVerdict};
-pub use self::report::{MemberCounts, SimulationFailure, SimulationReport};
+pub use self::report::{
+    MemberCounts, MigrationCounts, MigrationEvent, SimulationFailure, SimulationReport,
+};
 pub use self::scale::{LoadShape, Scale};
 pub use self::sequel::Sequel;
 pub use self::settings::{Canary, Faults, Links, Outage, Settings, Space, Time};

@@ -1,5 +1,6 @@
 //! The results of runs.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::AddAssign;
 
@@ -42,6 +43,7 @@ pub struct SimulationReport {
     /// Messages lost, duplicated and delayed.
     pub messages: [u64; 3],
     pub members: MemberCounts,
+    pub migrations: MigrationCounts,
     /// Changes of users and roles; puts, deletions and reads that were refused because of missing
     /// permissions.
     pub access: [u64; 4],
@@ -56,6 +58,22 @@ pub struct MemberCounts {
     pub membership_changes: u64,
     /// Members whose files were checked on a real disk.
     pub moved: u64,
+}
+
+/// How often each event happened to a standby.
+pub type MigrationCounts = BTreeMap<MigrationEvent, u64>;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum MigrationEvent {
+    NewCopy,
+    /// The source was lost while a new copy was being installed.
+    InstalledWithoutSource,
+    SourceDiverged,
+    SwitchUndone,
+    Switch,
+    /// A client held the lock at the source, and still did seconds after the switch.
+    LockHeldAcrossSwitch,
+    Promotion,
 }
 
 impl AddAssign<&SimulationReport> for SimulationReport {
@@ -73,6 +91,9 @@ impl AddAssign<&SimulationReport> for SimulationReport {
         }
         for (site, count) in &other.sites {
             *self.sites.entry(*site).or_default() += count;
+        }
+        for (event, count) in &other.migrations {
+            *self.migrations.entry(*event).or_default() += count;
         }
         self.paths += &other.paths;
         for (sum, count) in self.space.iter_mut().zip(other.space) {

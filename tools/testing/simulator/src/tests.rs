@@ -256,6 +256,20 @@ fn finds_a_revision_that_is_split() {
 }
 
 #[test]
+fn standbys_meet_every_event() {
+    let scenario = scenarios::Scenario::find("a-standby-takes-over").expect("it is there");
+    let mut events = std::collections::BTreeSet::new();
+    for seed in 0..SEEDS {
+        let report = run(scenario.settings(seed)).unwrap_or_else(|it| panic!("seed {seed}: {it}"));
+        events.extend(report.migrations.into_keys());
+        if events.len() == 7 {
+            return;
+        }
+    }
+    panic!("only these have happened: {events:?}");
+}
+
+#[test]
 fn finds_two_standbys_that_both_take_over() {
     finds(Canary::IgnoreOtherSwitch, 0);
 }

@@ -43,7 +43,7 @@ impl SimulatedCluster {
         self.recover()?;
         let mut report = self.judge()?;
         report.members.moved = self.move_to_real_disk()?;
-        self.run_standby()?;
+        report.migrations = self.run_standby()?;
         report.lock_grants = self.run_lockers()?;
         Ok(report)
     }
@@ -276,6 +276,7 @@ impl SimulatedCluster {
                 membership_changes: self.admin.requests,
                 moved: 0,
             },
+            migrations: BTreeMap::new(),
             access: self.judge.counts(),
         })
     }

@@ -14,10 +14,12 @@ use urd_base::version::SUPPORTED_VERSIONS;
 use urd_proto::etcdserverpb::AlarmType;
 use urd_store::View;
 use urd_store::command::{Command, LeaseExpiry};
+use urd_store::migration::Phase;
 
 use super::super::backup::Backup;
 use super::super::contents::{self, KeyChanges, same, same_hash, same_tables};
 use super::super::member::Loss;
+use super::super::report::{MigrationCounts, MigrationEvent};
 use super::super::scale::Scale;
 use super::super::sequel::Sequel;
 use super::super::settings::{Canary, Faults, MILLISECOND, SECOND, Settings, Space, Time};
@@ -32,7 +34,7 @@ const TICK: Time = 100 * MILLISECOND;
 /// The time of one hop between two clusters, or between a client and a cluster.
 const STEP: Time = TICK / 5;
 /// The stopped source renews leases for so long, which is more than two of the lockers' TTLs.
-const HOLDING: Time = 8 * SECOND;
+const HOLDING: Time = 10 * SECOND;
 /// The faults end if the run has not reached its next goal within this time.
 const FAULTS_MAX: Time = 20 * SECOND;
 /// Without faults, the run must reach its next goal within this time.
@@ -104,9 +106,10 @@ struct StandbyRun {
 impl SimulatedCluster {
     /// Runs standbys of this cluster's data, if the seed has drawn that. The run of this cluster
     /// must be over.
-    pub(super) fn run_standby(&self) -> Result<(), ClusterViolation> {
+    pub(super) fn run_standby(&self) -> Result<MigrationCounts, ClusterViolation> {
+        let mut counts = MigrationCounts::new();
         if self.settings.sequel != Some(Sequel::Standby) {
-            return Ok(());
+            return Ok(counts);
         }
         let last = self.newest_view().expect("the cluster is well");
         let changes = KeyChanges::new(&self.truth.events);
@@ -116,7 +119,11 @@ impl SimulatedCluster {
         run.clients.end();
         outcome.map_err(|ClusterViolation { checker, text }| {
             checker.violation(format!("the standby in {:?}, at {} us: {text}", run.story, run.now))
-        })
+        })?;
+        for event in run.standbys.iter().flat_map(|it| &it.copies.events) {
+            *counts.entry(*event).or_default() += 1;
+        }
+        Ok(counts)
     }
 
     /// A cluster without faults so far, whose views its owner checks.
@@ -246,7 +253,14 @@ impl StandbyRun {
         self.clients.order.set(Some(Order::Finish));
         self.reach("switch", |run| run.successors().next().is_some())?;
         let successor = self.successors().next().expect("it has switched");
-        self.run_for(HOLDING)?;
+        let holders = self.clients.lock_holders();
+        self.run_for(HOLDING / 2)?;
+        let events = &mut self.standbys[successor].copies.events;
+        events.push(MigrationEvent::Switch);
+        if !holders.is_empty() && self.clients.lock_holders() == holders {
+            events.push(MigrationEvent::LockHeldAcrossSwitch);
+        }
+        self.run_for(HOLDING / 2)?;
         self.stop_source();
         self.clients.are_active.set(false);
         self.clients.order.set(Some(Order::Release));
@@ -306,6 +320,12 @@ impl StandbyRun {
         if copies.newest_copy.is_none() {
             return Ok(None);
         }
+        if cluster
+            .has(|view| view.migration_record().is_some_and(|it| it.phase() == Phase::Copying))
+        {
+            copies.events.push(MigrationEvent::InstalledWithoutSource);
+        }
+        copies.events.push(MigrationEvent::Promotion);
         self.clients.order.set(Some(Order::FinishWithoutSource));
         self.reach("take over", |run| run.successors().next().is_some())?;
         Ok(Some(0))
@@ -444,7 +464,7 @@ impl StandbyRun {
         if has_lost_writes || !self.story.keeps_source() {
             return Ok(());
         }
-        if self.clients.lock_holders() > 1 {
+        if self.clients.lock_holders().len() > 1 {
             return Err(ClusterChecker::Locks.violation("the lock has two holders"));
         }
         if let Some(text) = self.clients.stale_read.take() {
@@ -526,7 +546,7 @@ fn migration_settings(main: &Settings, members: u64, rng: &mut Rng) -> Settings 
         ..Faults::default()
     };
     if main.is_for_canary() {
-        faults = Faults { interval: 10 * TICK, transfer: 1, ..Faults::default() };
+        faults = Faults { interval: 5 * TICK, transfer: 1, ..Faults::default() };
     }
     Settings {
         seed: rng.u64(..),

@@ -24,9 +24,9 @@ pub(crate) const SOURCE: usize = 0;
 /// The lockers' leases have ids above this one, and all others below it.
 pub(crate) const FIRST_LOCK_LEASE: i64 = 1 << 48;
 const LOCKERS: usize = 3;
-const TTL_SECONDS: i64 = 3;
+const TTL_SECONDS: i64 = 4;
 /// For how long a client relies on a renewal. Members' clocks may run fast by some per cent.
-const RELIED_ON: Duration = Duration::from_millis(2700);
+const RELIED_ON: Duration = Duration::from_millis(3700);
 const PATIENCE: Duration = Duration::from_secs(2);
 const OPERATOR_PATIENCE: Duration = Duration::from_secs(30);
 
@@ -98,8 +98,8 @@ impl Clients {
         self.executor.drop_tasks();
     }
 
-    pub(crate) fn lock_holders(&self) -> usize {
-        self.holds_until.iter().filter(|until| until.get() > self.executor.now()).count()
+    pub(crate) fn lock_holders(&self) -> Vec<usize> {
+        (0..LOCKERS).filter(|it| self.holds_until[*it].get() > self.executor.now()).collect()
     }
 
     fn draw(&self, below: u64) -> u64 {
@@ -211,7 +211,7 @@ impl Clients {
     async fn lock(&self, locker: usize) -> Option<()> {
         let now = || self.executor.now();
         let cluster_count = self.clusters.len() as u64;
-        let mut cluster = (self.draw(2) * self.draw(cluster_count)) as usize;
+        let mut cluster = self.draw(cluster_count) as usize;
         let lease = FIRST_LOCK_LEASE + self.unique_number();
         let key = Bytes::from(format!("standby-lock/{lease:x}"));
         let mut valid_until = now() + RELIED_ON;
@@ -221,7 +221,7 @@ impl Clients {
         self.call(cluster, Method::Put, put).await?;
         let mut releases_at = None;
         while self.are_active.get() && releases_at.is_none_or(|at| now() < at) {
-            if cluster == SOURCE && self.draw(20) == 0 {
+            if cluster == SOURCE && self.draw(60) == 0 {
                 cluster = self.draw(cluster_count) as usize;
             }
             let sent_at = now();
@@ -238,7 +238,7 @@ impl Clients {
                 valid_until = sent_at + RELIED_ON;
             }
             if releases_at.is_none() && self.first_in_queue(cluster).await.as_ref() == Some(&key) {
-                releases_at = Some(now() + Duration::from_millis(self.draw(10_000)));
+                releases_at = Some(now() + Duration::from_millis(self.draw(15_000)));
             }
             if releases_at.is_some() {
                 self.holds_until[locker].set(valid_until);

@@ -4,8 +4,9 @@ use std::collections::BTreeSet;
 
 use urd_base::ids::{Index, Revision};
 use urd_store::View;
-use urd_store::migration::Phase;
+use urd_store::migration::{Divergence, MigrationRecord, Phase};
 
+use crate::MigrationEvent;
 use crate::contents::KeyChanges;
 
 /// What one standby cluster has published so far.
@@ -16,6 +17,9 @@ pub(crate) struct CopyChecker {
     pub(crate) newest_copy: Option<Revision>,
     /// The last revision that was copied before this cluster began to take writes.
     pub(crate) taken_over_at: Option<Revision>,
+    /// The migration's progress in the newest view.
+    record: MigrationRecord,
+    pub(crate) events: Vec<MigrationEvent>,
     /// The revisions and compacted revisions whose data were compared, with the member.
     compared: BTreeSet<(u64, Revision, Revision)>,
 }
@@ -32,6 +36,9 @@ impl CopyChecker {
     ) -> Result<(), String> {
         let is_newest = view.applied() > self.applied;
         self.applied = self.applied.max(view.applied());
+        if let Some(record) = view.migration_record().filter(|_| is_newest) {
+            self.record_events(*record);
+        }
         let copied = match view.migration_record() {
             Some(record) if record.phase() == Phase::Copying => {
                 let Some(replaced) = self.newest_copy.filter(|_| is_newest) else { return Ok(()) };
@@ -69,5 +76,16 @@ impl CopyChecker {
             }
         }
         Err(format!("no source has had these data: {}", differences.join("; ")))
+    }
+
+    fn record_events(&mut self, after: MigrationRecord) {
+        let before = std::mem::replace(&mut self.record, after);
+        let is_installed = !before.steps_to_install().is_empty() && after.phase() != Phase::Copying;
+        let has_diverged =
+            before.divergence() == Divergence::None && after.divergence() != Divergence::None;
+        self.events.extend(is_installed.then_some(MigrationEvent::NewCopy));
+        self.events.extend(has_diverged.then_some(MigrationEvent::SourceDiverged));
+        let is_undone = after.undone_switches > before.undone_switches;
+        self.events.extend(is_undone.then_some(MigrationEvent::SwitchUndone));
     }
 }

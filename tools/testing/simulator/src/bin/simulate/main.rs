@@ -282,6 +282,7 @@ fn print(seeds: u64, report: &SimulationReport, took: Duration) {
         report.members.snapshots_installed,
         report.members.membership_changes
     );
+    println!("standbys: {:?}", report.migrations);
     let [lost, doubled, late] = report.messages;
     println!("messages: {lost} lost, {doubled} doubled, {late} late");
     let [refused, alarms, made] = report.space;
