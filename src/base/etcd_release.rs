@@ -24,7 +24,7 @@ pub enum EtcdChange {
     ChecksTxnPuts,
     /// `NOSPACE` also blocks the puts of nested transactions.
     LimitsNestedPuts,
-    /// Permissions and `CORRUPT` are enforced in whatever order alarms were raised and disarmed.
+    /// Permissions and alarms are enforced in whatever order alarms were raised and disarmed.
     KeepsChecksUnderAlarms,
     /// All members run a transaction's reads. Before, only the member that responded did, and the
     /// others applied the transaction even if a read failed.

@@ -33,7 +33,7 @@ impl Store {
 
     /// Replaces all members, and forgets the removed ones, to begin a new cluster with this store.
     /// Readers see the change at once. Sets the cluster version to `BOOTSTRAP_VERSION`, unless
-    /// the values may need a higher one. All new members must understand it.
+    /// the data may need a higher one. All new members must understand it.
     /// Records that the data [branch off](Store::branch_off) from the
     /// log of the cluster that they came from.
     pub fn begin_cluster(&mut self, members: &[Member]) -> Checked<()> {
@@ -56,8 +56,8 @@ impl Store {
     }
 
     /// Sets up a store converted from etcd's files with etcd's members, to continue the raft log
-    /// after `index` and `term`. The cluster version is a constant, so that members agree on it
-    /// even if different Urd releases convert their files.
+    /// after `index` and `term`. The cluster version is a constant unless the data need a higher
+    /// one, so that members agree on it even if different Urd releases convert their files.
     pub fn continue_cluster(
         &mut self,
         members: &[Member],
@@ -68,7 +68,8 @@ impl Store {
         for id in removed {
             remove_member(&mut self.engine, *id)?;
         }
-        self.engine.insert(keys::VERSION_KEY, &[Feature::EntriesOfEtcd.needs().0])?;
+        let version = self.members().version().max(Feature::EntriesOfEtcd.needs());
+        self.engine.insert(keys::VERSION_KEY, &[version.0])?;
         self.set_log_position(index, term);
         self.set_members(members)
     }

@@ -9,10 +9,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use prost::Message;
 use urd_base::ids::{Index, LeaseId, Revision, Term};
 use urd_base::limits::RECEIVED_NUMBER_MAX;
+use urd_base::version::Feature;
 use urd_engine::{ChangeId, Checked, Damage, Engine, Residence};
 use urd_proto::authpb;
 use urd_proto::etcdserverpb::AlarmMember;
 
+use super::auth::Auth;
 use super::compressed::compress_if_worthwhile;
 use super::fault::StoreFault;
 use super::lease::Lease;
@@ -283,6 +285,10 @@ impl Loader {
             ..StoreMeta::default()
         };
         engine.insert(keys::META_KEY, &meta.encode())?;
+        // Earlier cluster versions would honour such a permission, unlike etcd.
+        if Auth::read(&engine)?.has_permission_without_key() {
+            engine.insert(keys::VERSION_KEY, &[Feature::InvalidPermissions.needs().0])?;
+        }
         engine.publish();
         Store::open(engine)
     }

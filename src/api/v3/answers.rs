@@ -51,11 +51,11 @@ pub fn answer<N: StateAccess>(
         Ok(
             CommandResponse::MemberPublish
             | CommandResponse::Migration
+            | CommandResponse::LeaseExpiry
             | CommandResponse::ClusterVersion,
         ) => Encoded::with_capacity(0),
         Ok(
             CommandResponse::LeaseCheckpoints
-            | CommandResponse::LeaseExpiry
             | CommandResponse::V2(_)
             | CommandResponse::V2Expiry(_),
         ) => {

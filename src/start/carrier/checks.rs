@@ -1,6 +1,7 @@
 //! The checks of a member's report. Their texts change rarely, because each change is a write to
 //! the cluster.
 
+use urd_base::etcd_release::EtcdRelease;
 use urd_base::identity::MemberIdentity;
 use urd_base::takeover::TakeoverCheck;
 use urd_config::Config;
@@ -101,13 +102,17 @@ pub(super) fn space_for_etcd(config: &Config, database_bytes: Option<u64>) -> Ta
 
 /// Whether etcd `version` starts with the data in `view`.
 pub(super) fn data_for_etcd(view: &View, version: &str) -> TakeoverCheck {
-    let has_v2_keys = if version.starts_with("3.6.") { view.v2_has_nodes() } else { Ok(false) };
+    let has_v2_keys = if version.parse().is_ok_and(|it: EtcdRelease| it.minor >= 6) {
+        view.v2_has_nodes()
+    } else {
+        Ok(false)
+    };
     let outcome = match has_v2_keys {
         _ if view.migration_record().is_some() => {
             Err("the cluster follows another one: finish that migration".to_owned())
         }
         Err(damage) => Err(format!("{damage}: run `urdctl scrub`")),
-        Ok(true) => Err("etcd 3.6 does not start with keys of the v2 API: delete them".to_owned()),
+        Ok(true) => Err(format!("etcd {version} cannot keep keys of the v2 API: delete them")),
         Ok(false) => Ok("etcd can read them".to_owned()),
     };
     TakeoverCheck::new("data", outcome)

@@ -40,7 +40,9 @@ impl MemberList {
                 serde_json::from_slice::<Vec<EtcdMember>>(&page).map_err(|it| it.to_string())
             });
             match parsed {
-                Ok(members) if members.iter().any(|it| it.id == own_id.0) => {
+                Ok(members)
+                    if members.iter().any(|it| it.id == own_id.0 && self.is_own(it, config)) =>
+                {
                     self.members = members.iter().map(to_member_message).collect();
                     self.client = Some(client);
                     return Ok(());
@@ -50,6 +52,17 @@ impl MemberList {
             }
         }
         Err(reasons.join("; "))
+    }
+
+    /// Single members with the default peer URL all have the same ID, and one host may have several.
+    fn is_own(&self, listed: &EtcdMember, config: &Config) -> bool {
+        let known = self.members.iter().find(|member| member.id == listed.id);
+        let is_advertised = |url: &String| {
+            Url::parse(url).is_ok_and(|it| config.advertise_client_urls.contains(&it))
+        };
+        listed.client_urls.is_empty()
+            || listed.client_urls.iter().any(is_advertised)
+            || known.is_some_and(|known| known.client_urls == listed.client_urls)
     }
 
     /// A member without data has only its flags.

@@ -325,6 +325,10 @@ impl Auth {
         }
     }
 
+    pub(crate) fn has_permission_without_key(&self) -> bool {
+        self.roles().flat_map(|role| &role.permissions).any(|it| it.key.is_empty())
+    }
+
     /// Call it whenever the users or the cluster version were replaced.
     pub(crate) fn follow_version(self: &mut Arc<Self>, version: Version) {
         let ignores = version.has(Feature::InvalidPermissions);

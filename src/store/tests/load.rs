@@ -2,7 +2,9 @@
 
 use std::ops::ControlFlow;
 
-use urd_base::ids::{LeaseId, Revision};
+use urd_base::ids::{Index, LeaseId, Revision, Term};
+use urd_base::version::Feature;
+use urd_proto::authpb::{Permission, Role};
 
 use super::generator::Generator;
 use super::{Feed, put};
@@ -188,4 +190,27 @@ fn a_loader_finds_the_keys_whose_lease_is_gone() {
     let loader = load(orphans);
     assert!(loader.find_orphans(&contents).unwrap().is_none());
     assert_eq!(loader.finish(&contents, &position(&view)).expect("a store").check(), []);
+}
+
+#[test]
+fn a_permission_without_a_key_raises_the_first_cluster_version() {
+    let needed = Feature::InvalidPermissions.needs();
+    for (key, is_raised) in [("", true), ("a", false)] {
+        let permission =
+            Permission { key: key.into(), range_end: "b".into(), ..Default::default() };
+        let role = Role { name: "old".into(), key_permission: vec![permission] };
+        let built = || {
+            let mut contents = ImportedTables::default();
+            contents.role(role.clone()).unwrap();
+            build(contents, &position(&Feed::new().view()), &Changes(Vec::new()))
+        };
+
+        let mut restored = built().expect("a store");
+        restored.begin_cluster(&[]).unwrap();
+        assert_eq!(restored.members().version() >= needed, is_raised, "{key:?}");
+
+        let mut taken_over = built().expect("a store");
+        taken_over.continue_cluster(&[], &[], Index(1), Term(1)).unwrap();
+        assert_eq!(taken_over.members().version() >= needed, is_raised, "{key:?}");
+    }
 }

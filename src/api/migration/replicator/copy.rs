@@ -69,6 +69,13 @@ impl<M: MigratingMember> Replicator<M> {
     /// Copies the source into a store without a complete copy. An interrupted attempt is not
     /// continued, because its snapshot may have been of other data.
     pub(super) async fn make_first_copy(&self) -> Result<(), Interruption> {
+        let copied = self.member.view().revision();
+        if copied > Revision(1) {
+            let found = self.source_revision().await?;
+            if found < copied {
+                return Err(Interruption::BehindFirstCopy { found, copied });
+            }
+        }
         let download = self.download_snapshot().await?;
         let begun = self.member.now();
         let steps = self.snapshot_steps(&download.database)?;

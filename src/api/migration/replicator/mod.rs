@@ -89,6 +89,11 @@ enum Interruption {
          copy, and does not follow it. Compare both, because each may have changes that the other lacks; see `urdctl doctor`"
     )]
     Diverged { copied: Revision },
+    #[error(
+        "the source is at revision {found}, but this incomplete copy has reached {copied}: unless the source only lags, start a \
+         new cluster with empty data directories"
+    )]
+    BehindFirstCopy { found: Revision, copied: Revision },
     #[error("etcd has newer revisions, but its watch does not report them")]
     Silent,
     #[error(

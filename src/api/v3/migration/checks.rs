@@ -17,7 +17,9 @@ use urd_rpc::status::Status;
 
 use super::super::maintenance;
 use super::alarms;
-use super::common::{DIVERGED, RETRY_PAUSE, newest_etcd_revision, precondition_error};
+use super::common::{
+    DIVERGED, RETRY_PAUSE, newest_etcd_revision, precondition_error, why_incomplete,
+};
 use crate::migration::source::{CALL_TIMEOUT, SourceClient, UnusableEndpoint};
 use crate::migration::watchers;
 use crate::node::{HostUpkeep, MaintenanceAccess, StateAccess, Tasks, with_timeout};
@@ -275,10 +277,15 @@ async fn check_lag<N: Tasks>(node: &N, revision: Revision) -> Result<String, Str
         return Err(DIVERGED.to_owned());
     }
     let begun = node.now();
-    let arrived = node.state().migration.wait_for(|progress| progress.revision >= revision);
+    // During a new copy, the store has its final revision before it has the data.
+    let arrived =
+        node.state().migration.wait_for(|it| it.revision >= revision && !it.is_incomplete());
     let on_timeout = || node.state().migration.progress();
-    let missing_revisions =
-        revision.0 - with_timeout(node, LAG_TIMEOUT, arrived, on_timeout).await.revision.0;
+    let progress = with_timeout(node, LAG_TIMEOUT, arrived, on_timeout).await;
+    if let Some(reason) = why_incomplete(node) {
+        return Err(reason.to_owned());
+    }
+    let missing_revisions = revision.0 - progress.revision.0;
     if missing_revisions > 0 {
         return Err(format!(
             "{missing_revisions} revisions of etcd are missing here after {LAG_TIMEOUT:?}"

@@ -22,8 +22,7 @@ use super::common::{
 use super::switch::take_over;
 use crate::node::{LogAccess, fail_if_damaged, linearizable};
 
-const NEW_COPY: &str = "a newer copy is being installed, which does not need the source: try again when \
-    `urdctl migrate status` says Following";
+const NEW_COPY: &str = "a newer copy is being installed, which does not need the source: repeat this command until it is done";
 const INVALID_BUMP: Status = fixed(Code::InvalidArgument, "urd: --bump-revision is out of range");
 
 pub(super) async fn finish<N: LogAccess>(

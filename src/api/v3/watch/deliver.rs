@@ -10,6 +10,7 @@ use urd_base::ids::Revision;
 use urd_store::{Checked, View};
 
 use super::groups::WatcherId;
+use super::horizon::Horizon;
 use super::hub::WatchHub;
 use super::outbox::Content;
 use super::scan::{Audience, Match, Scan, ScanLimits};
@@ -70,9 +71,10 @@ impl WatchHub {
             self.next_revision = view.revision().next();
         }
         // A compaction waits for the hub, so unread events are missing only after the member has
-        // installed a snapshot.
-        if self.next_revision < view.started_compaction() {
-            self.skip_to(view.started_compaction());
+        // installed a snapshot, or a standby a new copy.
+        let kept = Horizon::of(view).kept;
+        if self.next_revision < kept {
+            self.skip_to(kept);
         }
         if self.next_revision > view.revision() {
             return Ok(());

@@ -9,8 +9,9 @@ use prost::Message;
 use prost::bytes::Bytes;
 use urd_base::etcd_release::{EtcdChange, EtcdRelease};
 use urd_base::limits::V2_HISTORY_EVENTS_DEFAULT;
+use urd_proto::etcdserverpb::alarm_request::AlarmAction;
 use urd_proto::etcdserverpb::{
-    Member, MemberPromoteRequest, MemberRemoveRequest, MemberUpdateRequest,
+    AlarmType, Member, MemberPromoteRequest, MemberRemoveRequest, MemberUpdateRequest,
 };
 use urd_store::auth::Caller;
 use urd_store::command::{BatchBuilder, Command, FromEtcd, MemberAdd};
@@ -94,6 +95,8 @@ pub(super) struct EntryDecoder {
     pub(super) conf_state: Option<ConfState>,
     /// Whether the v3 requests after `consistent_index` are decoded.
     pub(super) decodes_v3: bool,
+    /// Whether an entry so far has disarmed `CORRUPT`.
+    pub(super) has_disarmed_corrupt: bool,
     /// Index of the last raft entry that etcd applied to its database. v3 requests up to that index
     /// are skipped.
     pub(super) consistent_index: u64,
@@ -126,7 +129,10 @@ impl EntryDecoder {
         let hashing = (self.decodes_v3 && entry.index > self.consistent_index).then_some(&hashing);
         let v2_effect = match EntryContent::decode(entry.data.clone(), hashing)? {
             EntryContent::V3(command, caller) => {
-                return Ok(EntryEffect { caller, ..EntryEffect::of(command) });
+                self.has_disarmed_corrupt |= matches!(&command, Command::Alarm(it)
+                    if (it.action(), it.alarm()) == (AlarmAction::Deactivate, AlarmType::Corrupt));
+                let effect = EntryEffect { caller, ..EntryEffect::of(command) };
+                return Ok(if hashing.is_some() { effect } else { EntryEffect::default() });
             }
             EntryContent::Attributes(request) => {
                 return Ok(EntryEffect::of_attributes(self.members.set_attributes(request)));

@@ -37,6 +37,8 @@ pub(super) struct LoggedRequest<'a> {
     pub(super) caller: Option<&'a Caller>,
     /// Whether etcd's cluster had more than one member.
     pub(super) had_peers: bool,
+    /// Whether an earlier entry has disarmed `CORRUPT`, after which etcd may forget `NOSPACE`.
+    pub(super) has_disarmed_corrupt: bool,
 }
 
 impl LoggedRequest<'_> {
@@ -68,19 +70,19 @@ impl LoggedRequest<'_> {
         }
         let has_no_space = self.store.has_alarm(AlarmType::Nospace);
         let is_corrupt = self.store.has_alarm(AlarmType::Corrupt);
+        let rejection = |may_be_unchecked: bool| {
+            if may_be_unchecked && !release.has(EtcdChange::KeepsChecksUnderAlarms) {
+                return Ok(Outcome::Unknown(Doubt::Alarm));
+            }
+            Ok(Outcome::Rejected)
+        };
         if has_no_space && grows(&command, release.has(EtcdChange::LimitsNestedPuts)) {
-            return Ok(Outcome::Rejected);
+            return rejection(self.has_disarmed_corrupt);
         }
         if is_corrupt && command.rules().is_blocked_by_corruption
             || !self.is_permitted(&command, release)?
         {
-            let may_be_unchecked =
-                (has_no_space || is_corrupt) && !release.has(EtcdChange::KeepsChecksUnderAlarms);
-            return Ok(if may_be_unchecked {
-                Outcome::Unknown(Doubt::Alarm)
-            } else {
-                Outcome::Rejected
-            });
+            return rejection(has_no_space || is_corrupt);
         }
         if has_no_space && grows(&command, true) {
             return Ok(Outcome::Unknown(Doubt::Unsupported));

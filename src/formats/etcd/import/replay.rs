@@ -266,6 +266,7 @@ impl<'a> Replay<'a> {
             releases,
             conf_state,
             decodes_v3,
+            has_disarmed_corrupt: false,
             consistent_index,
             imports_v2_keys,
             learner_limit,
@@ -392,7 +393,8 @@ impl Import {
         entry: &WalEntry,
     ) -> Result<Option<Command>, ImportError> {
         let had_peers = self.decoder.members.members.len() > 1;
-        let request = LoggedRequest { store, command, caller, had_peers };
+        let has_disarmed_corrupt = self.decoder.has_disarmed_corrupt;
+        let request = LoggedRequest { store, command, caller, had_peers, has_disarmed_corrupt };
         let is_only_copy = self.is_new_cluster || !had_peers;
         let mut command = match request.outcome(&self.decoder.releases, is_only_copy)? {
             Outcome::Rejected => return Ok(None),

@@ -122,7 +122,7 @@ pub enum EntryContent {
 
 impl EntryContent {
     /// Decodes an entry of etcd's raft log. `hashing` is for the passwords in v3 requests; without
-    /// it, v3 requests are skipped.
+    /// it, v3 requests other than alarms are skipped.
     pub fn decode(data: Bytes, hashing: Option<&Hashing<'_>>) -> Result<Self, String> {
         if let Some(request) = EtcdV2Request::decode_entry(data.clone()) {
             return Ok(Self::V2(request));
@@ -137,13 +137,14 @@ impl EntryContent {
         if request.cluster_version_set.is_some() {
             return Ok(Self::ClusterVersion);
         }
+        // etcd checks the caller of an alarm before it proposes the request, and not at apply time.
+        if let Some(request) = request.alarm {
+            return Ok(Self::V3(Command::Alarm(request), None));
+        }
         let Some(hashing) = hashing else { return Ok(Self::None) };
         let header = request.header.clone().unwrap_or_default();
         Ok(match request.into_command(hashing)? {
             None => Self::None,
-            // Drop the caller of an alarm: etcd checks the permission before it proposes the
-            // request, and not at apply time.
-            Some(command @ Command::Alarm(_)) => Self::V3(command, None),
             Some(command) => {
                 let Header { user, auth_revision: revision } = header;
                 let caller = Caller { user: Arc::from(user), revision };
@@ -220,10 +221,7 @@ impl Internal {
             .or(self.role_revoke_permission.map(AuthRequest::RoleRevokePermission));
         let auth_request =
             auth_request.map(|request| hashing.hash_password_of(request)).transpose()?;
-        Ok(key_command
-            .or(lease_command)
-            .or(self.alarm.map(Command::Alarm))
-            .or(auth_request.map(Command::Auth)))
+        Ok(key_command.or(lease_command).or(auth_request.map(Command::Auth)))
     }
 }
 

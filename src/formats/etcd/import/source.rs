@@ -299,13 +299,15 @@ impl EtcdFiles {
 
     /// The minor versions that the member may have run.
     fn minors(&self) -> Result<RangeInclusive<u32>, ImportError> {
-        let minor = match self.cluster_version()? {
+        let has_term = self.read_value(buckets::META, meta::TERM)?.is_some();
+        Ok(match self.cluster_version()? {
             // A member that was upgraded to 3.5 may still have cluster version 3.4.
-            (3, 4) if self.has_current_raft_state()? => return Ok(4..=5),
-            (3, minor) => minor,
-            _ => return Ok(EtcdRelease::SUPPORTED_MINORS),
-        };
-        Ok(minor..=minor)
+            (3, 4) if self.has_current_raft_state()? => 4..=5,
+            (3, minor @ 4..) => minor..=minor,
+            // The cluster version stays at 3.0 until all members have responded.
+            _ if !has_term && self.consistent_index > 0 => 4..=4,
+            _ => EtcdRelease::SUPPORTED_MINORS,
+        })
     }
 
     /// Whether the database has the term and raft's configuration as of its consistent index. etcd

@@ -281,15 +281,15 @@ fn finds_a_standby_that_mixes_two_histories() {
 
 #[test]
 fn finds_an_older_download_that_replaces_a_newer_copy() {
-    finds(Canary::StaleDownload, 0);
+    finds(Canary::StaleDownload, 14);
 }
 
 #[test]
 fn finds_a_lease_that_expires_at_a_stopped_source() {
-    finds(Canary::ExpireDespiteAlarm, 0);
+    finds(Canary::ExpireDespiteAlarm, 1);
 }
 
 #[test]
 fn finds_a_lock_with_a_holder_in_each_cluster() {
-    finds(Canary::ReleaseHeldLeases, 0);
+    finds(Canary::ReleaseHeldLeases, 45);
 }

@@ -232,6 +232,30 @@ fn a_standby_that_drops_its_history_cancels_the_watchers_that_need_it() {
     }
 }
 
+#[test]
+fn a_standby_cancels_a_current_watcher_before_it_installs_a_new_copy() {
+    let step = |step| Command::Migration(MigrationRequest { step: Some(step) });
+    let mut world = World::new();
+    let change = Change {
+        revision: 2,
+        key: "k".into(),
+        create_revision: 2,
+        version: 1,
+        ..Change::default()
+    };
+    world.apply(&[
+        step(Step::Begin(Begin { cluster_id: 1 })),
+        step(Step::Changes(Changes { after: 0, changes: vec![change], ..Changes::default() })),
+    ]);
+    let stream = world.hub.open();
+    world.watch(stream, on("k", ""));
+    world.apply(&[
+        step(Step::Clear(Clear { up_to: 0, is_last: true })),
+        step(Step::Snapshot(SourceSnapshot { revision: 5, compacted: 3 })),
+    ]);
+    assert_eq!(world.receive(stream).last().map(|it| it.compact_revision), Some(6));
+}
+
 /// What a watcher of the random test has asked for and received.
 struct Record {
     request: WatchCreateRequest,

@@ -176,6 +176,14 @@ fn a_check_that_etcd_may_have_skipped_under_an_alarm_is_refused() {
 }
 
 #[test]
+fn etcd_may_have_forgotten_nospace_when_corrupt_was_disarmed() {
+    let disarm = AlarmRequest { action: 2, member_id: 1, alarm: AlarmType::Corrupt.into() };
+    let requests =
+        [alarm(AlarmType::Nospace), alarm(AlarmType::Corrupt), request(10, &disarm), put("a")];
+    check(3, &requests, &[("3.5", Err(Doubt::Alarm)), ("3.6", Ok(0))]);
+}
+
+#[test]
 fn a_request_that_only_an_older_etcd_can_apply_is_refused() {
     let nested = by("", &Command::Txn(txn([Op::RequestTxn(txn([Op::RequestPut(put_of("a"))]))])));
     let requests = [alarm(AlarmType::Nospace), nested];

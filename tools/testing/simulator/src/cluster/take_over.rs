@@ -301,11 +301,12 @@ impl StandbyRun {
     /// Often the source is lost during a new copy, together with the leader and its files. A
     /// standby that has ever had a complete copy must be able to take over.
     fn lose_source(&mut self) -> Result<Option<usize>, ClusterViolation> {
-        let is_replacing =
-            |view: &View| view.migration_record().is_some_and(|it| it.staged_steps > 0);
+        let phase = if self.rng.bool() { Phase::Following } else { Phase::Copying };
+        let is_replacing = |view: &View| {
+            view.migration_record().is_some_and(|it| it.staged_steps > 0 && it.phase() == phase)
+        };
         let latest = self.now + self.rng.u64(..20 * SECOND);
-        while self.now < latest && !(self.standbys[0].cluster.has(is_replacing) && self.rng.bool())
-        {
+        while self.now < latest && !self.standbys[0].cluster.has(is_replacing) {
             self.step()?;
         }
         self.stop_source();
@@ -344,8 +345,10 @@ impl StandbyRun {
                 same_tables(&process.view, &newest)?;
             }
             match self.story {
-                Story::SourceIsReplaced => Ok(()),
-                _ => same("users and roles", newest.auth(), self.source_view.auth()),
+                Story::Switch | Story::TwoStandbysSwitch => {
+                    same("users and roles", newest.auth(), self.source_view.auth())
+                }
+                _ => Ok(()),
             }
         };
         ClusterChecker::Copies.check(check())
@@ -436,7 +439,8 @@ impl StandbyRun {
             if view.revision() > self.source_view.revision() {
                 changes.extend(&view, self.source_view.revision().0);
             }
-            if view.revision() >= self.source_view.revision() {
+            let age = |view: &View| (view.revision(), view.auth().revision());
+            if age(&view) >= age(&self.source_view) {
                 self.source_view = view;
             }
         }
@@ -459,6 +463,11 @@ impl StandbyRun {
     }
 
     fn check_clients(&self) -> Result<(), ClusterViolation> {
+        if let Some(revision) = self.clients.skipped_revision.get() {
+            return Err(
+                ClusterChecker::Watches.violation(format!("a watcher skips revision {revision}"))
+            );
+        }
         // Without the source, a standby may lack the last writes, including a lock's key.
         let has_lost_writes = self.clients.order.get() == Some(Order::FinishWithoutSource);
         if has_lost_writes || !self.story.keeps_source() {

@@ -6,11 +6,13 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use fastrand::Rng;
+use futures_lite::StreamExt;
 use futures_lite::future::or;
 use urd_api::migration::source::SourceClient;
 use urd_base::ids::LeaseId;
 use urd_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use urd_proto::etcdserverpb::request_op::Request as Op;
+use urd_proto::etcdserverpb::watch_request::RequestUnion;
 use urd_proto::etcdserverpb::{self as pb, RequestOp};
 use urd_proto::header::ResponseWithHeader;
 use urd_proto::urdpb::{FinishRequest, ReleaseRequest};
@@ -50,6 +52,7 @@ pub(crate) struct Clients {
     /// The highest revision that each cluster has acknowledged.
     pub(crate) acknowledged: Vec<Cell<i64>>,
     pub(crate) stale_read: RefCell<Option<String>>,
+    pub(crate) skipped_revision: Cell<Option<i64>>,
     /// Until when each locker takes itself for the holder.
     holds_until: [Cell<Instant>; LOCKERS],
     /// Makes each value and each lease unique.
@@ -69,6 +72,7 @@ impl Clients {
             are_active: Cell::new(true),
             compacts: Cell::new(true),
             stale_read: RefCell::default(),
+            skipped_revision: Cell::new(None),
             holds_until: std::array::from_fn(|_| Cell::new(origin)),
             next_number: Cell::new(0),
         })
@@ -80,11 +84,13 @@ impl Clients {
             self.executor.spawn(Box::pin(Rc::clone(self).write_and_read(cluster)));
             if cluster != SOURCE {
                 self.executor.spawn(Box::pin(Rc::clone(self).operate(cluster)));
+                self.executor.spawn(Box::pin(Rc::clone(self).watch(cluster)));
             }
         }
         for locker in (0..LOCKERS).filter(|_| has_lockers) {
             self.executor.spawn(Box::pin(Rc::clone(self).lock_repeatedly(locker)));
         }
+        self.executor.spawn(Box::pin(Rc::clone(self).add_role()));
         self.executor.spawn(Box::pin(Rc::clone(self).compact(compaction_ms_max)));
     }
 
@@ -163,6 +169,39 @@ impl Clients {
             }
             self.pause(200).await;
         }
+    }
+
+    /// A watch of all keys gets every revision, or ends.
+    async fn watch(self: Rc<Self>, standby: usize) {
+        while self.are_active.get() {
+            self.pause(300).await;
+            let start_revision = self.acknowledged[SOURCE].get() + 1;
+            let (key, range_end) = ("\0".into(), "\0".into());
+            let create =
+                pb::WatchCreateRequest { key, range_end, start_revision, ..Default::default() };
+            let request =
+                pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
+            let responses = self.clusters[standby].streaming(Method::Watch, request).await;
+            let Ok(mut responses) = responses else { continue };
+            let mut next = start_revision.max(2);
+            while let Some(Ok(pb::WatchResponse { canceled: false, events, .. })) =
+                responses.next().await
+            {
+                for revision in events.into_iter().filter_map(|it| Some(it.kv?.mod_revision)) {
+                    if revision > next {
+                        self.skipped_revision.set(Some(next));
+                    }
+                    next = revision + 1;
+                }
+            }
+        }
+    }
+
+    /// It comes early, because users must not change during a switch.
+    async fn add_role(self: Rc<Self>) {
+        self.pause(1000).await;
+        let request = pb::AuthRoleAddRequest { name: "added-during-the-migration".to_owned() };
+        self.call(SOURCE, Method::AuthRoleAdd, request).await;
     }
 
     async fn compact(self: Rc<Self>, ms_max: u64) {
