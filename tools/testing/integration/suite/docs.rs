@@ -298,6 +298,35 @@ fn links_lead_somewhere() {
     }
 }
 
+/// What a page says of earlier releases of Urd, or of cluster versions.
+fn mentions_of_earlier_releases(page: &str) -> Vec<String> {
+    let current: u32 = env!("CARGO_PKG_VERSION_MINOR").parse().expect("a number");
+    let text = page.split_whitespace().collect::<Vec<_>>().join(" ");
+    // Whole numbers are compared, so that an address such as 10.0.1.0 is no release.
+    let numbers: Vec<&str> = text
+        .split(|c: char| !c.is_ascii_digit() && c != '.')
+        .map(|number| number.trim_matches('.'))
+        .collect();
+    let releases = (1..current).map(|minor| format!("0.{minor}.0"));
+    let phrases = (1..current).map(|minor| format!("Urd 0.{minor}"));
+    let phrases = phrases.chain(["cluster version".to_owned()]);
+    releases
+        .filter(|release| numbers.contains(&release.as_str()))
+        .chain(phrases.filter(|phrase| text.contains(phrase.as_str())))
+        .collect()
+}
+
+#[test]
+fn only_the_upgrade_guide_names_earlier_releases() {
+    assert_eq!(mentions_of_earlier_releases("Needs 0.1.0. Ask 10.0.2.0."), ["0.1.0"]);
+    assert_eq!(mentions_of_earlier_releases("from cluster\nversion 7"), ["cluster version"]);
+    let exempt = ["upgrade.md", "CHANGELOG.md", "CONTRIBUTING.md", "SECURITY.md"];
+    for path in pages().iter().filter(|path| !exempt.iter().any(|name| path.ends_with(name))) {
+        let found = mentions_of_earlier_releases(&fs::read_to_string(path).expect("read a page"));
+        assert!(found.is_empty(), "{}: move {found:?} to the upgrade guide", path.display());
+    }
+}
+
 #[test]
 fn each_finding_and_alert_has_a_runbook() {
     let top = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../..");
