@@ -10,6 +10,7 @@ use urd_base::version::Feature;
 use urd_formats::etcd::bolt::read::Database;
 use urd_formats::etcd::buckets::{self, refused};
 use urd_formats::etcd::{EtcdFileError, restore};
+use urd_proto::authpb::Role;
 use urd_proto::etcdserverpb as pb;
 use urd_rpc::method::Method;
 use urd_store::KeyRecord;
@@ -128,16 +129,22 @@ impl<M: MigratingMember> Replicator<M> {
     }
 
     /// Replaces this cluster's users and roles by those in a snapshot of etcd.
-    pub(super) fn users_step(&self, database: &Database) -> Result<Step, EtcdFileError> {
+    pub(super) fn users_step(&self, database: &Database) -> Result<Step, Interruption> {
+        let version = self.member.view().members().version();
+        let roles: Vec<Role> = restore::messages(database, buckets::AUTH_ROLES)?;
+        let lacks_key = |role: &Role| role.key_permission.iter().any(|it| it.key.is_empty());
+        if roles.iter().any(lacks_key) && !version.has(Feature::InvalidPermissions) {
+            return Err(Interruption::PermissionWithoutKey);
+        }
         let (is_enabled, revision) = restore::auth(database)?;
         Ok(Step::Users(MigratedUsers {
             is_enabled,
             // Auth revisions begin at 1. The store rejects 0, which means a snapshot without one.
             revision: revision.max(1),
             users: restore::messages(database, buckets::AUTH_USERS)?,
-            roles: restore::messages(database, buckets::AUTH_ROLES)?,
+            roles,
             // Earlier releases do not know this flag in the migration record.
-            is_marked: self.member.view().members().version().has(Feature::MigrationHold),
+            is_marked: version.has(Feature::MigrationHold),
         }))
     }
 

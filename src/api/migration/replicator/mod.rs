@@ -94,6 +94,11 @@ enum Interruption {
          new cluster with empty data directories"
     )]
     BehindFirstCopy { found: Revision, copied: Revision },
+    #[error(
+        "a role of the source has a permission without a key, which this cluster could honour until all its members run \
+         this release: start or upgrade them, or revoke the permission"
+    )]
+    PermissionWithoutKey,
     #[error("etcd has newer revisions, but its watch does not report them")]
     Silent,
     #[error(

@@ -95,8 +95,9 @@ pub(super) struct EntryDecoder {
     pub(super) conf_state: Option<ConfState>,
     /// Whether the v3 requests after `consistent_index` are decoded.
     pub(super) decodes_v3: bool,
-    /// Whether an entry so far has disarmed `CORRUPT`.
-    pub(super) has_disarmed_corrupt: bool,
+    /// Before 3.6, etcd forgets `NOSPACE` when `CORRUPT` is disarmed. `None` if the entries so far do
+    /// not show whether that has happened.
+    pub(super) enforces_nospace: Option<bool>,
     /// Index of the last raft entry that etcd applied to its database. v3 requests up to that index
     /// are skipped.
     pub(super) consistent_index: u64,
@@ -129,8 +130,15 @@ impl EntryDecoder {
         let hashing = (self.decodes_v3 && entry.index > self.consistent_index).then_some(&hashing);
         let v2_effect = match EntryContent::decode(entry.data.clone(), hashing)? {
             EntryContent::V3(command, caller) => {
-                self.has_disarmed_corrupt |= matches!(&command, Command::Alarm(it)
-                    if (it.action(), it.alarm()) == (AlarmAction::Deactivate, AlarmType::Corrupt));
+                if let Command::Alarm(alarm) = &command {
+                    self.enforces_nospace = match (alarm.action(), alarm.alarm()) {
+                        (AlarmAction::Activate, AlarmType::Nospace) => {
+                            self.enforces_nospace.or(Some(true))
+                        }
+                        (AlarmAction::Deactivate, AlarmType::Corrupt) => Some(false),
+                        _ => self.enforces_nospace,
+                    };
+                }
                 let effect = EntryEffect { caller, ..EntryEffect::of(command) };
                 return Ok(if hashing.is_some() { effect } else { EntryEffect::default() });
             }

@@ -37,8 +37,8 @@ pub(super) struct LoggedRequest<'a> {
     pub(super) caller: Option<&'a Caller>,
     /// Whether etcd's cluster had more than one member.
     pub(super) had_peers: bool,
-    /// Whether an earlier entry has disarmed `CORRUPT`, after which etcd may forget `NOSPACE`.
-    pub(super) has_disarmed_corrupt: bool,
+    /// Whether the log shows that etcd has not forgotten a `NOSPACE` alarm since it was raised.
+    pub(super) enforces_nospace: bool,
 }
 
 impl LoggedRequest<'_> {
@@ -77,7 +77,7 @@ impl LoggedRequest<'_> {
             Ok(Outcome::Rejected)
         };
         if has_no_space && grows(&command, release.has(EtcdChange::LimitsNestedPuts)) {
-            return rejection(self.has_disarmed_corrupt);
+            return rejection(!self.enforces_nospace);
         }
         if is_corrupt && command.rules().is_blocked_by_corruption
             || !self.is_permitted(&command, release)?

@@ -243,8 +243,8 @@ impl<'a> Replay<'a> {
     ) -> Result<Import, ImportError> {
         let Self { log, snapshot, consistent_index, known_members, conf_state, minors, .. } = self;
         let releases = match settings.release {
-            // A member can be one minor version ahead of its cluster.
-            Some(given) if !(*minors.start()..=minors.end() + 1).contains(&given.minor) => {
+            // A release that has only just started may have left no trace yet.
+            Some(given) if !minors.contains(&given.minor) && given.minor != minors.start() + 1 => {
                 return Err(ImportError::OtherRelease { given, minor: *minors.start() });
             }
             Some(given) => vec![given],
@@ -266,7 +266,7 @@ impl<'a> Replay<'a> {
             releases,
             conf_state,
             decodes_v3,
-            has_disarmed_corrupt: false,
+            enforces_nospace: None,
             consistent_index,
             imports_v2_keys,
             learner_limit,
@@ -393,8 +393,8 @@ impl Import {
         entry: &WalEntry,
     ) -> Result<Option<Command>, ImportError> {
         let had_peers = self.decoder.members.members.len() > 1;
-        let has_disarmed_corrupt = self.decoder.has_disarmed_corrupt;
-        let request = LoggedRequest { store, command, caller, had_peers, has_disarmed_corrupt };
+        let enforces_nospace = self.decoder.enforces_nospace == Some(true);
+        let request = LoggedRequest { store, command, caller, had_peers, enforces_nospace };
         let is_only_copy = self.is_new_cluster || !had_peers;
         let mut command = match request.outcome(&self.decoder.releases, is_only_copy)? {
             Outcome::Rejected => return Ok(None),

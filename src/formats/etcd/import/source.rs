@@ -299,11 +299,12 @@ impl EtcdFiles {
 
     /// The minor versions that the member may have run.
     fn minors(&self) -> Result<RangeInclusive<u32>, ImportError> {
+        let newest = *EtcdRelease::SUPPORTED_MINORS.end();
         let has_term = self.read_value(buckets::META, meta::TERM)?.is_some();
         Ok(match self.cluster_version()? {
-            // A member that was upgraded to 3.5 may still have cluster version 3.4.
-            (3, 4) if self.has_current_raft_state()? => 4..=5,
-            (3, minor @ 4..) => minor..=minor,
+            (3, 4) if !self.has_current_raft_state()? => 4..=4,
+            // During an upgrade, a member is one minor version ahead of its cluster.
+            (3, minor @ 4..) => minor..=(minor + 1).min(newest).max(minor),
             // The cluster version stays at 3.0 until all members have responded.
             _ if !has_term && self.consistent_index > 0 => 4..=4,
             _ => EtcdRelease::SUPPORTED_MINORS,
