@@ -7,6 +7,9 @@ tests:
       - { series: 'up{job="urd", instance="a"}', values: '1x30' }
       - { series: 'up{job="urd", instance="b"}', values: '1x30' }
       - { series: 'up{job="urd", instance="c"}', values: '1 1 0x30' }
+      - { series: 'etcd_server_is_learner{job="urd", instance="a"}', values: '0x30' }
+      - { series: 'etcd_server_is_learner{job="urd", instance="b"}', values: '0x30' }
+      - { series: 'urd_cluster_voters{job="urd", instance="a"}', values: '3x30' }
       - { series: 'etcd_server_has_leader{job="urd", instance="a"}', values: '1x30' }
       - { series: 'etcd_server_has_leader{job="urd", instance="b"}', values: '1x5 0x30' }
       - { series: 'urd_disk_full{job="urd", instance="a"}', values: '0x30' }
@@ -75,7 +78,7 @@ tests:
           - exp_labels: { severity: critical, job: urd }
             exp_annotations:
               summary: 'The cluster cannot tolerate the loss of another member.'
-              description: 'Only 2 members respond. Writes fail without a quorum, so bring the others back before you restart any more.'
+              description: 'Only 2 voting members respond. Writes fail without a quorum, so bring the others back before you restart any more.'
               runbook: docs/operating/runbooks.md#a-member-is-down
       - eval_time: 15m
         alertname: UrdNoLeader
@@ -125,3 +128,35 @@ tests:
               summary: 'The audit log of b has lost lines.'
               description: 'The disk that holds the audit log is full or too slow.'
               runbook: docs/operating/runbooks.md#the-audit-log-loses-lines
+  # Two voters and a learner run. The third voter's pod is Pending, and at minute 20 all pods are.
+  - interval: 1m
+    input_series:
+      - { series: 'up{job="urd", instance="a"}', values: '1x19 stale' }
+      - { series: 'up{job="urd", instance="b"}', values: '1x19 stale' }
+      - { series: 'up{job="urd", instance="l"}', values: '1x19 stale' }
+      - { series: 'etcd_server_is_learner{job="urd", instance="a"}', values: '0x19 stale' }
+      - { series: 'etcd_server_is_learner{job="urd", instance="b"}', values: '0x19 stale' }
+      - { series: 'etcd_server_is_learner{job="urd", instance="l"}', values: '1x19 stale' }
+      - { series: 'urd_cluster_voters{job="urd", instance="a"}', values: '3x19 stale' }
+      - { series: 'etcd_network_known_peers{job="urd", instance="a", Remote="a"}', values: '1x19 stale' }
+      - { series: 'etcd_network_known_peers{job="urd", instance="a", Remote="b"}', values: '1x19 stale' }
+      - { series: 'etcd_network_known_peers{job="urd", instance="a", Remote="c"}', values: '1x19 stale' }
+      - { series: 'etcd_network_known_peers{job="urd", instance="a", Remote="l"}', values: '1x19 stale' }
+    promql_expr_test:
+      - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
+        eval_time: 10m
+        exp_samples:
+          - { labels: '{alertname="UrdMemberDown"}', value: 1 }
+          - { labels: '{alertname="UrdQuorumAtRisk"}', value: 1 }
+      - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
+        eval_time: 40m
+        exp_samples: [{ labels: '{alertname="UrdQuorumAtRisk"}', value: 1 }]
+  # A single voter runs, and its learner is down.
+  - interval: 1m
+    input_series:
+      - { series: 'up{job="urd", instance="a"}', values: '1x30' }
+      - { series: 'up{job="urd", instance="l"}', values: '0x30' }
+      - { series: 'etcd_server_is_learner{job="urd", instance="a"}', values: '0x30' }
+      - { series: 'urd_cluster_voters{job="urd", instance="a"}', values: '1x30' }
+    alert_rule_test:
+      - { eval_time: 20m, alertname: UrdQuorumAtRisk }

@@ -14,16 +14,30 @@ groups:
           description: 'The cluster works only while a quorum of its members runs. Read the log of this member, and start it again.'
           runbook: docs/operating/runbooks.md#a-member-is-down
 
+      # A pod without an address is no target, so its `up` vanishes instead of becoming 0.
+      - alert: UrdMemberDown
+        expr: |
+          max by (job) (count by (job, instance) (etcd_network_known_peers{job="urd"})) - count by (job) (up{job="urd"}) > 0
+        for: 3m
+        labels:
+          severity: warning
+        annotations:
+          summary: 'The cluster has members that Prometheus does not scrape.'
+          description: 'The member list has {{ $value }} more than the targets. Look for a pod that is Pending, or add the missing targets.'
+          runbook: docs/operating/runbooks.md#a-member-is-down
+
       - alert: UrdQuorumAtRisk
         expr: |
-          sum by (job) (up{job="urd"}) <= count by (job) (up{job="urd"}) / 2 + 1
-            and count by (job) (up{job="urd"}) > 2
+          count by (job) (etcd_server_is_learner{job="urd"} == 0)
+            < max by (job) (urd_cluster_voters{job="urd"})
+            <= max by (job) (urd_cluster_voters{job="urd"}) / 2 + 1
+          or 0 * absent(etcd_server_is_learner{job="urd"})
         for: 5m
         labels:
           severity: critical
         annotations:
           summary: 'The cluster cannot tolerate the loss of another member.'
-          description: 'Only {{ $value }} members respond. Writes fail without a quorum, so bring the others back before you restart any more.'
+          description: 'Only {{ $value }} voting members respond. Writes fail without a quorum, so bring the others back before you restart any more.'
           runbook: docs/operating/runbooks.md#a-member-is-down
 
       - alert: UrdNoLeader

@@ -51,6 +51,7 @@ pub mod samples;
 pub mod scrubs;
 pub mod shard;
 pub mod state;
+pub mod symptoms;
 pub mod v2;
 pub mod v3;
 mod workspace;

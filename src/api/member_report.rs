@@ -20,6 +20,7 @@ use urd_proto::urdpb::{Load, Operation};
 
 use crate::busiest;
 use crate::migration::SourceFault;
+use crate::symptoms::Symptom;
 
 /// As in etcd.
 pub const CLOCK_OFFSET_MAX: Duration = Duration::from_secs(1);
@@ -138,6 +139,32 @@ pub struct HealthReport {
     #[prost(bool, tag = "15")]
     pub awaits_checkpoint: bool,
     // Release 0.4.0 sends its free disk space with the tag 16.
+    #[prost(uint64, tag = "17")]
+    pub missing_snapshot_bytes: u64,
+    #[prost(message, repeated, tag = "18")]
+    pub symptoms: Vec<Symptom>,
+    #[prost(message, optional, tag = "19")]
+    pub connections: Option<ConnectionsReport>,
+    /// See [`Jwt::probe`](crate::auth::Jwt::probe). It would let anyone guess a weak secret.
+    #[prost(bytes, optional, tag = "20")]
+    #[serde(skip)]
+    pub token_probe: Option<Vec<u8>>,
+}
+
+#[derive(Clone, Copy, PartialEq, Message, Serialize)]
+pub struct ConnectionsReport {
+    #[prost(uint64, tag = "1")]
+    pub clients: u64,
+    #[prost(uint64, tag = "2")]
+    pub descriptors: u64,
+    /// 0 without a limit.
+    #[prost(uint64, tag = "3")]
+    pub descriptors_max: u64,
+    /// New connections are waiting for this.
+    #[prost(bool, tag = "4")]
+    pub lacks_descriptors: bool,
+    #[prost(bool, tag = "5")]
+    pub lacks_memory: bool,
 }
 
 impl HealthReport {

@@ -108,6 +108,7 @@ checks! {
     Endpoint "endpoint" "runbooks.md#no-endpoint-responds"
     Quorum "quorum" "recovery.md#recover-from-quorum-loss"
     Leader "leader" "runbooks.md#no-leader"
+    Elections "elections" "runbooks.md#the-leader-changes-often"
     History "history" "recovery.md#resolve-conflicting-histories"
     Member "member" "runbooks.md#a-member-is-down"
     Startup "startup" "runbooks.md#a-member-does-not-finish-starting"
@@ -116,8 +117,13 @@ checks! {
     Network "network" "runbooks.md#members-cannot-reach-each-other"
     Lag "lag" "runbooks.md#a-member-lags"
     SlowDisk "slow-disk" "runbooks.md#a-slow-disk"
+    SlowWrites "slow-writes" "runbooks.md#writes-are-slow"
+    SlowNetwork "slow-network" "runbooks.md#the-network-is-slow"
+    Requests "requests" "runbooks.md#requests-fail"
+    Connections "connections" "runbooks.md#file-descriptors-are-running-out"
     FullDisk "full-disk" "runbooks.md#a-full-disk"
     Damage "damage" "runbooks.md#damaged-files"
+    Repaired "repaired" "runbooks.md#damaged-files"
     Corruption "corruption" "runbooks.md#the-corrupt-alarm"
     Quota "quota" "runbooks.md#the-quota-is-full"
     Compaction "compaction" "runbooks.md#history-is-never-compacted"
@@ -126,6 +132,7 @@ checks! {
     Certificate "certificate" "runbooks.md#a-certificate-expires"
     Clock "clock" "runbooks.md#clocks-differ"
     Backup "backup" "runbooks.md#backups-are-missing-or-old"
+    Audit "audit" "runbooks.md#the-audit-log-loses-lines"
 }
 
 impl Check {

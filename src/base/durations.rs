@@ -70,6 +70,19 @@ impl<const N: usize> Histogram<N> {
         self.buckets.each_ref().map(|bucket| bucket.load(Relaxed))
     }
 
+    /// The number of durations above `limit`. Like Prometheus, it assumes that those of a bucket are
+    /// spread evenly.
+    pub fn count_above(&self, limit: Duration) -> f64 {
+        let mut lower = Duration::ZERO;
+        let mut count = self.count_above_bounds.load(Relaxed) as f64;
+        for (upper, in_bucket) in self.bounds.iter().zip(self.buckets()) {
+            let share = upper.saturating_sub(limit.max(lower)).div_duration_f64(*upper - lower);
+            count += share * in_bucket as f64;
+            lower = *upper;
+        }
+        count
+    }
+
     pub fn total(&self) -> Duration {
         Duration::from_nanos(self.total_nanoseconds.load(Relaxed))
     }

@@ -79,16 +79,18 @@ impl FromStr for LogFormat {
 pub enum Output {
     Stderr,
     Stdout,
+    /// systemd's journal.
+    Journal,
     /// Lines are appended to this file.
     File(PathBuf),
 }
 
 impl From<&str> for Output {
-    /// Parses an item of `--log-outputs`. `systemd/journal` means standard error, which systemd
-    /// adds to its journal.
+    /// Parses an item of `--log-outputs`.
     fn from(text: &str) -> Output {
         match text {
-            "default" | "stderr" | "systemd/journal" => Output::Stderr,
+            "default" | "stderr" => Output::Stderr,
+            "systemd/journal" => Output::Journal,
             "stdout" => Output::Stdout,
             path => Output::File(path.into()),
         }

@@ -34,11 +34,6 @@ pub(super) fn build(
     if output_names.len() > 1 && output_names.iter().any(|name| name == "default") {
         return invalid("multi logoutput for \"default\" is not supported yet");
     }
-    if output_names.iter().any(|name| name == "systemd/journal") {
-        let text =
-            "--log-outputs=systemd/journal writes to stderr, which systemd adds to its journal";
-        warnings.push(text.to_owned());
-    }
     let outputs: Vec<_> = output_names.iter().map(|name| Output::from(name.as_str())).collect();
     Ok(LoggingOptions {
         level: settings.read("log-level", str::parse)?,

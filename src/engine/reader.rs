@@ -23,7 +23,9 @@ use crate::sizes::EngineSizes;
 /// Approximate size of a table record beyond its key and value.
 const TABLE_RECORD_OVERHEAD_BYTES: u64 = 12;
 
-pub(crate) fn table_record_bytes(key: &[u8], value_bytes: usize) -> u64 {
+/// What a record of the tables counts towards the quota.
+#[must_use]
+pub fn table_record_bytes(key: &[u8], value_bytes: usize) -> u64 {
     (key.len() + value_bytes) as u64 + TABLE_RECORD_OVERHEAD_BYTES
 }
 

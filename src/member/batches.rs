@@ -34,7 +34,15 @@ impl<W> UnsentBatch<W> {
 struct SentBatch<W> {
     sent_at: Instant,
     bytes: usize,
-    waiters: Vec<Option<W>>,
+    waiters: Waiters<W>,
+}
+
+/// The callers of one batch, in the order of their requests.
+pub struct Waiters<W> {
+    /// `None` stands for a caller that has timed out.
+    pub callers: Vec<Option<W>>,
+    /// A copy, so that the log can name the requests that fail. It shares long values.
+    pub requests: Option<BatchBuilder>,
 }
 
 /// The writes and linearizable reads of one shard that have no response yet.
@@ -115,7 +123,8 @@ impl<W, R> Batches<W, R> {
     pub fn add_unbatched(&mut self, now: Instant, bytes: usize, waiter: W) -> RequestKey {
         self.pending_writes += 1;
         self.pending_bytes += bytes;
-        self.sent_batches.insert(SentBatch { sent_at: now, bytes, waiters: vec![Some(waiter)] })
+        let waiters = Waiters { callers: vec![Some(waiter)], requests: None };
+        self.sent_batches.insert(SentBatch { sent_at: now, bytes, waiters })
     }
 
     pub fn add_read(&mut self, read: R) {
@@ -134,16 +143,16 @@ impl<W, R> Batches<W, R> {
         }
         let UnsentBatch { first_write_at, batch, waiters } = self.unsent_batches.pop_front()?;
         self.last_batch_bytes = batch.buffered_bytes();
+        let waiters = Waiters { callers: waiters, requests: Some(batch.clone()) };
         let key =
             self.sent_batches.insert(SentBatch { sent_at: now, bytes: batch.byte_len(), waiters });
         Some(ShardRequest::Propose { key, since: first_write_at, batch })
     }
 
-    /// Removes the sent batch `key` once its outcome has arrived. Returns each write's waiter, or
-    /// `None` if it has timed out.
-    pub fn settle_writes(&mut self, key: RequestKey) -> Vec<Option<W>> {
+    /// Removes the sent batch `key` once its outcome has arrived.
+    pub fn settle_writes(&mut self, key: RequestKey) -> Waiters<W> {
         let SentBatch { bytes, waiters, .. } = self.sent_batches.remove(key);
-        self.pending_writes -= waiters.len();
+        self.pending_writes -= waiters.callers.len();
         self.pending_bytes -= bytes;
         assert!(
             !self.sent_batches.is_empty()
@@ -162,9 +171,15 @@ impl<W, R> Batches<W, R> {
 
     /// Takes the writes and reads that have timed out since they were sent to the log shard. The
     /// writes may still be applied. Their emptied batches stay until their outcomes arrive.
-    pub fn take_overdue(&mut self, is_overdue: impl Fn(Instant) -> bool) -> (Vec<W>, Vec<R>) {
+    pub fn take_overdue(
+        &mut self,
+        is_overdue: impl Fn(Instant) -> bool,
+    ) -> (Vec<Waiters<W>>, Vec<R>) {
         let writes = self.sent_batches.iter_mut().filter(|(_, sent)| is_overdue(sent.sent_at));
-        let writes = writes.flat_map(|(_, sent)| sent.waiters.iter_mut().filter_map(Option::take));
+        let writes = writes.map(|(_, SentBatch { waiters, .. })| Waiters {
+            callers: waiters.callers.iter_mut().map(Option::take).collect(),
+            requests: waiters.requests.take(),
+        });
         let reads = self.sent_reads.iter_mut().filter(|(_, (sent_at, _))| is_overdue(*sent_at));
         (writes.collect(), reads.flat_map(|(_, (_, reads))| reads.drain(..)).collect())
     }

@@ -5,13 +5,14 @@
 //! 0       1      2
 //! | flags | disk | reached_voters u32 |
 //!
-//! flags: 1 stopping, 2 lacks space, 4 serving, 8 lacks its reserve
+//! flags: 1 stopping, 2 lacks space, 4 serving, 8 lacks its reserve, 16 starting,
+//!        32 declines snapshots
 //! disk: 0 fast, 1 slow, 2 stuck
 //! ```
 //!
 //! `reached_voters` is little-endian. Further flags and bytes are ignored, so that a later release
-//! can add some. A condition only guides transfers, campaigns and clients. No vote and no commit
-//! depends on it.
+//! can add some. A condition only guides transfers, campaigns, snapshots, clients and the clock of
+//! leases. No vote and no commit depends on it.
 
 use bytes::{Buf, BufMut};
 
@@ -19,6 +20,8 @@ const STOPPING: u8 = 1;
 const LACKS_SPACE: u8 = 2;
 const SERVING: u8 = 4;
 const LACKS_RESERVE: u8 = 8;
+const STARTING: u8 = 16;
+const DECLINES_SNAPSHOTS: u8 = 32;
 
 /// How promptly a member's log writes complete.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -40,6 +43,10 @@ pub struct Condition {
     pub is_serving: bool,
     /// The member's disk has no space for its [reserve](crate::reserve).
     pub lacks_reserve: bool,
+    /// The member does not admit clients yet.
+    pub is_starting: bool,
+    /// The last snapshot did not fit on the member's disk.
+    pub declines_snapshots: bool,
     pub disk: DiskState,
     /// The number of voters that the member exchanges pings with, itself included.
     pub reached_voters: u32,
@@ -50,7 +57,9 @@ impl Condition {
         let flags = (u8::from(self.is_stopping) * STOPPING)
             | (u8::from(self.lacks_space) * LACKS_SPACE)
             | (u8::from(self.is_serving) * SERVING)
-            | (u8::from(self.lacks_reserve) * LACKS_RESERVE);
+            | (u8::from(self.lacks_reserve) * LACKS_RESERVE)
+            | (u8::from(self.is_starting) * STARTING)
+            | (u8::from(self.declines_snapshots) * DECLINES_SNAPSHOTS);
         out.put_u8(flags);
         out.put_u8(self.disk as u8);
         out.put_u32_le(self.reached_voters);
@@ -70,6 +79,8 @@ impl Condition {
             lacks_space: flags & LACKS_SPACE != 0,
             is_serving: flags & SERVING != 0,
             lacks_reserve: flags & LACKS_RESERVE != 0,
+            is_starting: flags & STARTING != 0,
+            declines_snapshots: flags & DECLINES_SNAPSHOTS != 0,
             disk,
             reached_voters: bytes.try_get_u32_le().ok()?,
         })
@@ -107,13 +118,15 @@ mod tests {
 
     #[test]
     fn only_a_whole_condition_is_decoded() {
-        for flags in 0..16 {
+        for flags in 0..64 {
             for disk in [DiskState::Fast, DiskState::Slow, DiskState::Stuck] {
                 let condition = Condition {
                     is_stopping: flags & 1 != 0,
                     lacks_space: flags & 2 != 0,
                     is_serving: flags & 4 != 0,
                     lacks_reserve: flags & 8 != 0,
+                    is_starting: flags & 16 != 0,
+                    declines_snapshots: flags & 32 != 0,
                     disk,
                     reached_voters: 5,
                 };

@@ -12,10 +12,15 @@
 //! refuses all writes, and cannot vote.
 //!
 //! Other members may have space, so a full log lowers this member's [rank](crate::condition::Rank).
+//!
+//! After a snapshot has not fitted, the member asks the leader to send none until enough space is
+//! free. A compaction may shrink the snapshot instead, so it also accepts an offer now and then.
 
-use std::fmt::Display;
+use std::fmt::{self, Display};
 use std::time::{Duration, Instant};
 
+use urd_base::ids::Index;
+use urd_base::size::show_size;
 use urd_wal::disk::Disk;
 use urd_wal::{Log, PreparedSegment};
 
@@ -25,6 +30,37 @@ use crate::world::{MemberEvent, World};
 /// Pause before a write that has found the disk full is repeated, or a log segment is prepared
 /// again.
 const FULL_DISK_RETRY: Duration = Duration::from_secs(1);
+/// How long a member declines snapshots while its free space does not grow.
+const SNAPSHOT_RETRY: Duration = Duration::from_secs(60);
+/// A snapshot that has failed needs at least this much more than was free, whatever its estimate.
+const SNAPSHOT_SHORTAGE_MIN: u64 = 4 << 20;
+
+/// The snapshot at `index` does not fit on the disk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SpaceShortage {
+    index: Index,
+    needed_bytes: u64,
+    free_bytes: u64,
+}
+
+impl SpaceShortage {
+    pub(super) async fn measure(disk: &impl Disk, index: Index, estimated_bytes: u64) -> Self {
+        let free_bytes = disk.free_bytes().await;
+        let needed_bytes = estimated_bytes.max(free_bytes + SNAPSHOT_SHORTAGE_MIN);
+        Self { index, needed_bytes, free_bytes }
+    }
+
+    fn missing_bytes(self) -> u64 {
+        self.needed_bytes.saturating_sub(self.free_bytes)
+    }
+}
+
+impl Display for SpaceShortage {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let [needed, free] = [self.needed_bytes, self.free_bytes].map(show_size);
+        write!(f, "no space for the snapshot: it needs {needed}, and {free} is free")
+    }
+}
 
 /// Whether the log and the checkpoints find free space, and when to try again.
 #[derive(Default)]
@@ -39,6 +75,9 @@ pub(super) struct DiskSpace {
     checkpoint_lacked_space: bool,
     /// The disk had no space for the reserve after the last checkpoint.
     is_reserve_missing: bool,
+    /// With the time until which snapshots are declined.
+    snapshot_shortage: Option<(SpaceShortage, Instant)>,
+    measures_space_at: Option<Instant>,
 }
 
 impl DiskSpace {
@@ -60,7 +99,51 @@ impl DiskSpace {
     }
 
     pub(super) fn is_full(&self) -> bool {
-        self.is_log_full() || self.lacks_reserve()
+        self.is_log_full() || self.lacks_reserve() || self.snapshot_shortage.is_some()
+    }
+
+    /// The further space that a snapshot needs, or 0.
+    pub(super) fn missing_snapshot_bytes(&self) -> u64 {
+        self.snapshot_shortage.map_or(0, |(shortage, _)| shortage.missing_bytes())
+    }
+
+    pub(super) fn declines_snapshots(&self, now: Instant) -> bool {
+        self.snapshot_shortage.is_some_and(|(_, until)| now < until)
+    }
+
+    pub(super) fn record_snapshot_shortage(&mut self, now: Instant, shortage: SpaceShortage) {
+        if self.snapshot_shortage.replace((shortage, now + SNAPSHOT_RETRY)).is_none() {
+            tracing::error!(
+                "the disk is full: {shortage}; this member cannot catch up until you enlarge the \
+                 volume of its data directory"
+            );
+        }
+    }
+
+    /// Ends the shortage if the member has `applied` the snapshot's entries. Otherwise measures the
+    /// free space at intervals.
+    pub(super) fn watch_snapshot_shortage<D: Disk>(
+        &mut self,
+        world: &impl World<Disk = D>,
+        disk: &D,
+        applied: Index,
+    ) {
+        self.snapshot_shortage.take_if(|(shortage, _)| applied >= shortage.index);
+        let now = world.now();
+        if self.snapshot_shortage.is_some() && self.measures_space_at.is_none_or(|at| at <= now) {
+            self.measures_space_at = Some(now + FULL_DISK_RETRY);
+            let disk = disk.clone();
+            world.spawn(async move { MemberEvent::FreeSpace(disk.free_bytes().await) });
+        }
+    }
+
+    pub(super) fn record_free_space(&mut self, free_bytes: u64) {
+        let Some((shortage, _)) = &mut self.snapshot_shortage else { return };
+        shortage.free_bytes = free_bytes;
+        if shortage.missing_bytes() == 0 {
+            self.snapshot_shortage = None;
+            tracing::info!("the disk has space for a snapshot");
+        }
     }
 
     pub(super) fn checkpoint_lacked_space(&self) -> bool {

@@ -41,6 +41,8 @@ pub(super) struct Health {
     should_shed_ticks: u32,
     /// Too few voters have their reserve of space for a majority that can take deletions.
     pub(super) refuses_growth: bool,
+    /// Enough voters admit clients for the [time of leases](crate::lessor) to run.
+    pub(super) can_renew_leases: bool,
 }
 
 impl Health {
@@ -76,6 +78,15 @@ impl Health {
         self.refuses_growth =
             reached_without_reserve > 0 && reached_voters - reached_without_reserve <= voters / 2;
         let Condition { is_stopping, .. } = self.condition;
+        let is_starting = !self.serving.may_serve();
+        let is_closed = |id: &MemberId| match survey.reached.get(id) {
+            Some(peer) => peer.condition.is_some_and(|it| it.is_starting || it.is_stopping),
+            None => is_starting || is_stopping,
+        };
+        // A client may know only one member, so a minority does not suffice. Silence alone stops no
+        // clock, because a leader without a quorum steps down anyway.
+        let closed_voters = reached().filter(is_closed).count() as u32;
+        self.can_renew_leases = closed_voters == 0 || reached_voters - closed_voters > voters / 2;
         let lacks_space = upkeep.space.is_log_full() || self.is_out_of_memory;
         let delays_clients = is_stopping || lacks_space || driver.disks().is_stalled();
         let takes_clients =
@@ -88,6 +99,8 @@ impl Health {
                 && driver.node().can_read()
                 && !delays_clients,
             lacks_reserve: upkeep.lacks_reserve(driver),
+            is_starting,
+            declines_snapshots: upkeep.space.declines_snapshots(world.now()),
             disk: driver.disks().state(),
             reached_voters,
         };

@@ -247,6 +247,7 @@ impl<W: World> Member<W> {
             MemberEvent::Peer(event) => self.peer_events.push(event),
             MemberEvent::Written(written) => self.finish_log_write(written)?,
             MemberEvent::LogRead(read) => driver.send_from_disk(read),
+            MemberEvent::EarlierSegmentRead(segment) => driver.offer_earlier_segment(segment),
             MemberEvent::SegmentPrepared(prepared) => {
                 self.upkeep.space.finish_segment_preparation(world, driver.log(), prepared)
             }
@@ -256,6 +257,11 @@ impl<W: World> Member<W> {
                 self.upkeep.space.record_reserve(has_reserve);
             }
             MemberEvent::SnapshotArrived(arrived) => self.snapshots.queue_arrived(arrived),
+            MemberEvent::SnapshotLackedSpace(shortage) => {
+                self.upkeep.space.record_snapshot_shortage(world.now(), shortage);
+                self.update_condition();
+            }
+            MemberEvent::FreeSpace(bytes) => self.upkeep.space.record_free_space(bytes),
             MemberEvent::SnapshotInstalled(installed) => {
                 let installed = installed.map_err(MemberFailure::Install)?;
                 self.snapshots.finish_install(world, driver, *installed)?;
@@ -355,7 +361,11 @@ impl<W: World> Member<W> {
         membership.raise_version(now, world, settings, driver);
         self.id_recorder.propose_missing_ids(world, driver);
         upkeep.limit_retention(world, driver);
+        if let Some(read) = driver.read_earlier_segment() {
+            world.spawn(async move { MemberEvent::EarlierSegmentRead(read.await) });
+        }
         upkeep.space.retry_waiting_writes(now, driver.log());
+        upkeep.space.watch_snapshot_shortage(world, &upkeep.disk, driver.applied());
         if let Some(batch) = upkeep.quota.check(now, world, settings, driver) {
             self.proposals.push(now, BatchOwner::Quota, batch);
         }

@@ -53,6 +53,10 @@ impl<W: World> Member<W> {
             return Ok(next_pass);
         }
         let pass_begun_at = self.world.now();
+        // Ticks cause several passes in this time, unless the process is paused.
+        let lease_time =
+            self.settings.election_timeout / 2 * u32::from(self.health.can_renew_leases);
+        self.leases.lessor.run_clock_for(pass_begun_at, lease_time);
         if self.world.supersession().is_some() {
             self.driver.halt();
         }
@@ -380,6 +384,7 @@ impl<W: World> Member<W> {
             last_index: self.driver.node().last_index(),
             sizes: self.driver.statistics(),
             is_disk_full: self.upkeep.space.is_full(),
+            missing_snapshot_bytes: self.upkeep.space.missing_snapshot_bytes(),
             refuses_growth: self.health.refuses_growth,
             awaits_checkpoint: self.health.is_out_of_memory,
             is_disk_stalled: self.driver.disks().is_stalled(),

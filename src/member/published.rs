@@ -18,9 +18,11 @@ pub struct Published {
     pub last_index: Index,
     pub serving: ServingState,
     pub sizes: EngineStatistics,
-    /// Whether the disk has no free space for the log or the next checkpoint. With a full log, this
-    /// member rejects writes.
+    /// Whether the disk has no free space for the log, the next checkpoint or a snapshot. With a
+    /// full log, this member rejects writes.
     pub is_disk_full: bool,
+    /// The further disk space that this member needs to receive a snapshot, or 0.
+    pub missing_snapshot_bytes: u64,
     /// Whether requests that add data are refused, because the disks of too many voters are full.
     pub refuses_growth: bool,
     /// Whether this member rejects writes until a checkpoint has freed memory.
@@ -51,6 +53,7 @@ impl Published {
             serving,
             sizes,
             is_disk_full,
+            missing_snapshot_bytes,
             refuses_growth,
             awaits_checkpoint,
             is_disk_stalled,
@@ -66,6 +69,7 @@ impl Published {
             && *serving == other.serving
             && *sizes == other.sizes
             && *is_disk_full == other.is_disk_full
+            && *missing_snapshot_bytes == other.missing_snapshot_bytes
             && *refuses_growth == other.refuses_growth
             && *awaits_checkpoint == other.awaits_checkpoint
             && *is_disk_stalled == other.is_disk_stalled
@@ -86,6 +90,7 @@ impl Published {
             serving: ServingState::default(),
             sizes: store.statistics(),
             is_disk_full: false,
+            missing_snapshot_bytes: 0,
             refuses_growth: false,
             awaits_checkpoint: false,
             is_disk_stalled: false,

@@ -15,7 +15,8 @@
 //! 4. The driver installs store and message. Only then the sender is informed.
 //!
 //! A transfer survives a broken connection. One that fails keeps its complete files, and raft
-//! requests another one.
+//! requests another one. If the disk was full, the member declines snapshots until it has
+//! [space](crate::disk_space) for one.
 //!
 //! Views of the former data stay readable. Watchers continue from the new data by revision, or get
 //! the error that their revision was compacted.
@@ -23,7 +24,7 @@
 use bytes::Bytes;
 use raft::eraftpb::Message;
 use urd_base::coverage::RarePath;
-use urd_base::ids::MemberId;
+use urd_base::ids::{Index, MemberId};
 use urd_store::Store;
 use urd_store::storage::{EngineError, SnapshotImport};
 use urd_wal::disk::Disk;
@@ -34,6 +35,7 @@ use crate::raft::received_snapshot;
 use crate::waiters::MemberDriver;
 use crate::world::{Installed, Measurement, MemberEvent, World};
 
+pub use crate::disk_space::SpaceShortage;
 pub use crate::world::ArrivedSnapshot;
 
 /// The snapshot that this member has received and not installed yet.
@@ -133,53 +135,101 @@ impl<D: Disk> Snapshots<D> {
     }
 }
 
+/// Why a snapshot was not received.
+#[derive(Debug, thiserror::Error)]
+pub enum ReceiveError {
+    /// The member must get this as [`MemberEvent::SnapshotLackedSpace`].
+    #[error("{0}")]
+    NoSpace(SpaceShortage),
+    #[error("{0}")]
+    Other(String),
+}
+
+impl From<String> for ReceiveError {
+    fn from(reason: String) -> Self {
+        Self::Other(reason)
+    }
+}
+
+impl From<ReceiveError> for String {
+    fn from(error: ReceiveError) -> Self {
+        error.to_string()
+    }
+}
+
 /// Receives the snapshot that `message` announces into files beside the store's.
 /// `next_chunk` takes the reply to the chunk before. `progress` gets [`SnapshotImport::progress`].
+///
+/// A file system may hold more than it reports, for example if it compresses. So the free space
+/// decides only after a transfer `has_lacked_space`.
 ///
 /// # Errors
 /// The transfer broke, or the disk failed.
 pub async fn receive<D: Disk>(
     disk: D,
     message: Message,
+    mut has_lacked_space: bool,
     mut next_chunk: impl AsyncFnMut(Vec<u8>) -> Result<Option<Bytes>, String>,
     mut progress: impl FnMut(u64, u64),
-) -> Result<UnverifiedSnapshot<D>, String> {
-    let metadata = message.get_snapshot().get_metadata();
-    tracing::info!(from = %MemberId(message.from), index = metadata.index, "receiving a snapshot");
-    let mut import = SnapshotImport::new(disk);
+) -> Result<UnverifiedSnapshot<D>, ReceiveError> {
+    let index = Index(message.get_snapshot().get_metadata().index);
+    tracing::info!(from = %MemberId(message.from), index = index.0, "receiving a snapshot");
+    let mut import = SnapshotImport::new(disk.clone());
     loop {
-        match next_chunk(import.reply()).await {
-            // A failed `SnapshotImport::write` deletes the received files itself, so its error
-            // needs no cleanup.
-            Ok(Some(chunk)) => {
-                import = import.write(&chunk).await.map_err(|error| error.to_string())?;
-                let (done, total) = import.progress();
-                progress(done, total);
-            }
-            Ok(None) => break,
+        let chunk = match next_chunk(import.reply()).await {
+            Ok(Some(chunk)) => chunk,
+            Ok(None) => return Ok(UnverifiedSnapshot { disk, message, import }),
             Err(error) => {
                 import.discard().await;
-                return Err(error);
+                return Err(error.into());
             }
+        };
+        let (_, total) = import.progress();
+        // A failed write deletes the received files itself.
+        import = match import.write(&chunk).await {
+            Ok(import) => import,
+            Err(error) => return Err(ReceiveError::of(error, &disk, index, total).await),
+        };
+        let (done, total) = import.progress();
+        if std::mem::take(&mut has_lacked_space) && done + disk.free_bytes().await < total {
+            import.discard().await;
+            return Err(ReceiveError::NoSpace(SpaceShortage::measure(&disk, index, total).await));
+        }
+        progress(done, total);
+    }
+}
+
+impl ReceiveError {
+    async fn of(error: EngineError, disk: &impl Disk, index: Index, total_bytes: u64) -> Self {
+        match error {
+            EngineError::Full { .. } => {
+                Self::NoSpace(SpaceShortage::measure(disk, index, total_bytes).await)
+            }
+            other => Self::Other(other.to_string()),
         }
     }
-    Ok(UnverifiedSnapshot { message, import })
 }
 
 #[must_use]
 pub struct UnverifiedSnapshot<D: Disk> {
+    disk: D,
     message: Message,
     import: SnapshotImport<D>,
 }
 
 impl<D: Disk> UnverifiedSnapshot<D> {
     /// Reads all received data. Fails if they are damaged, or are not the announced snapshot.
-    pub async fn verify(self) -> Result<ArrivedSnapshot<D>, String> {
-        let Self { message, import } = self;
-        let staged = import.finish().await.map_err(|error| error.to_string())?;
+    pub async fn verify(self) -> Result<ArrivedSnapshot<D>, ReceiveError> {
+        let Self { disk, message, import } = self;
+        let index = Index(message.get_snapshot().get_metadata().index);
+        let (_, total) = import.progress();
+        let staged = match import.finish().await {
+            Ok(staged) => staged,
+            Err(error) => return Err(ReceiveError::of(error, &disk, index, total).await),
+        };
         if let Err(reason) = received_snapshot::verify(&staged, &message).await {
             staged.discard().await;
-            return Err(reason);
+            return Err(reason.into());
         }
         Ok(ArrivedSnapshot { message, incoming: staged })
     }

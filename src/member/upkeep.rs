@@ -27,7 +27,7 @@ const WATCHERS_RECHECK_INTERVAL: Duration = Duration::from_millis(1);
 
 pub(super) struct MemberUpkeep<D> {
     /// The store's directory.
-    disk: D,
+    pub(super) disk: D,
     pub(super) space: DiskSpace,
     pub(super) quota: QuotaWatch,
     pub(super) checkpoints: Checkpoints,

@@ -17,10 +17,11 @@ use urd_store::command::BatchBuilder;
 use urd_store::members::Members;
 use urd_store::{CommandOutcome, View};
 use urd_wal::disk::Disk;
-use urd_wal::{CompletedWrite, PreparedSegment, WriteError};
+use urd_wal::{CompletedWrite, EarlierSegment, PreparedSegment, WriteError};
 
 use crate::applied::PassResults;
 use crate::condition::Condition;
+use crate::disk_space::SpaceShortage;
 use crate::lease_request::{LeaseRequest, LeaseResponse};
 use crate::peer_request::{PeerRequest, PeerResponse};
 use crate::published::Published;
@@ -108,6 +109,7 @@ pub enum MemberEvent<D: Disk> {
     Peer(PeerEvent),
     Written(CompletedLogWrite),
     LogRead(EntriesFromDisk),
+    EarlierSegmentRead(EarlierSegment),
     SegmentPrepared(PreparedSegment<D>),
     /// A background job of the storage engine other than a checkpoint has ended.
     JobDone(Box<urd_engine::JobResult>),
@@ -117,6 +119,9 @@ pub enum MemberEvent<D: Disk> {
         has_reserve: bool,
     },
     SnapshotArrived(Box<ArrivedSnapshot<D>>),
+    SnapshotLackedSpace(SpaceShortage),
+    /// The free bytes on the store's disk.
+    FreeSpace(u64),
     SnapshotInstalled(Result<Box<Installed>, EngineError>),
     /// A snapshot that this member does not need was deleted.
     SnapshotDiscarded,

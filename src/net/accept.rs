@@ -38,11 +38,12 @@ pub async fn accept(
         match listener.accept().await {
             Ok(accepted) => {
                 while !descriptors::has_spare_descriptors(scope) {
-                    let _shortage = Shortage::begin();
+                    let _shortage = Shortage::of_descriptors();
                     warn("few file descriptors are left; raise the open file limit (ulimit -n)");
                     runtime::sleep(RETRY_PAUSE).await;
                 }
                 while !has_spare_memory(scope, &memory) {
+                    let _shortage = Shortage::of_memory();
                     warn("the open connections use up their memory; raise --memory-limit");
                     runtime::sleep(RETRY_PAUSE).await;
                 }

@@ -373,7 +373,8 @@ impl Connections {
                 control.wake();
             }
         }
-        let for_descriptors = if descriptors::are_awaited() { EVICTIONS_PER_TICK } else { 0 };
+        let for_descriptors =
+            if descriptors::connections_await_descriptors() { EVICTIONS_PER_TICK } else { 0 };
         let evictions = memory.connections_excess().div_ceil(CONNECTION_BYTES).max(for_descriptors);
         if evictions > 0 {
             self.evict_idle(evictions, tick);

@@ -14,32 +14,51 @@ use urd_rpc::Scope;
 /// it.
 const RESERVED_DESCRIPTORS: u64 = 150;
 
-/// Like the descriptors themselves, this is shared by the whole process.
-static PAUSED_LISTENERS: AtomicUsize = AtomicUsize::new(0);
+/// Like the descriptors themselves, these are shared by the whole process.
+static AWAITING_DESCRIPTORS: AtomicUsize = AtomicUsize::new(0);
+static AWAITING_MEMORY: AtomicUsize = AtomicUsize::new(0);
 
-/// Tells all shards that a connection waits for a descriptor, until it is dropped.
-pub(super) struct Shortage(());
+/// Tells all shards that a connection waits, until it is dropped.
+pub(super) struct Shortage(&'static AtomicUsize);
 
 impl Shortage {
-    pub(super) fn begin() -> Self {
-        PAUSED_LISTENERS.fetch_add(1, Relaxed);
-        Self(())
+    pub(super) fn of_descriptors() -> Self {
+        Self::begin(&AWAITING_DESCRIPTORS)
+    }
+
+    pub(super) fn of_memory() -> Self {
+        Self::begin(&AWAITING_MEMORY)
+    }
+
+    fn begin(listeners: &'static AtomicUsize) -> Self {
+        listeners.fetch_add(1, Relaxed);
+        Self(listeners)
     }
 }
 
 impl Drop for Shortage {
     fn drop(&mut self) {
-        PAUSED_LISTENERS.fetch_sub(1, Relaxed);
+        self.0.fetch_sub(1, Relaxed);
     }
 }
 
-pub(super) fn are_awaited() -> bool {
-    PAUSED_LISTENERS.load(Relaxed) > 0
+pub fn connections_await_descriptors() -> bool {
+    AWAITING_DESCRIPTORS.load(Relaxed) > 0
+}
+
+pub fn connections_await_memory() -> bool {
+    AWAITING_MEMORY.load(Relaxed) > 0
+}
+
+/// The open file limit, if there is one.
+#[must_use]
+pub fn descriptors_max() -> Option<u64> {
+    getrlimit(Resource::Nofile).current
 }
 
 /// Whether a listener of `scope` may serve the connection that it has just accepted.
 pub(super) fn has_spare_descriptors(scope: Scope) -> bool {
-    let Some(limit) = getrlimit(Resource::Nofile).current else { return true };
+    let Some(limit) = descriptors_max() else { return true };
     let reserved = RESERVED_DESCRIPTORS.min(limit / 4);
     // Listeners for metrics and peers leave fewer descriptors free, so they still accept when
     // clients wait.

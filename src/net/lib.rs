@@ -63,6 +63,7 @@ pub use accept::{accept, accept_all};
 pub use backlog::{Backlog, WaitingConnection};
 pub use connection::{check_host, paced, serve, serve_encrypted};
 pub use connections::{ClientGate, Connections};
+pub use descriptors::{connections_await_descriptors, connections_await_memory, descriptors_max};
 pub use http1::probe as http1_probe;
 pub use http2::probe;
 pub use listener::{BindError, Bound, Listener, ListenerOptions};

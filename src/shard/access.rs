@@ -29,6 +29,13 @@ impl ClientAccess {
         })
     }
 
+    /// See [`Jwt::probe`](urd_api::auth::Jwt::probe).
+    #[must_use]
+    pub fn token_probe(&self) -> Option<Vec<u8>> {
+        let Tokens::Jwt(jwt) = &*self.tokens else { return None };
+        jwt.probe().map(<[u8]>::to_vec)
+    }
+
     /// A new authenticator for one shard.
     pub fn authenticator(&self) -> Authenticator {
         Authenticator::new(Arc::clone(&self.tokens), self.bcrypt_cost, self.memory_limit)

@@ -9,11 +9,12 @@ use std::ops::ControlFlow;
 
 use bytes::Bytes;
 use urd_base::ids::Revision;
-use urd_engine::{ChangeId, Checked};
-use urd_proto::urdpb::{UsageRequest, UsageResponse, UsageRow};
+use urd_engine::{ChangeId, Checked, table_record_bytes};
+use urd_proto::urdpb::{QuotaUsage, UsageRequest, UsageResponse, UsageRow};
 
 use super::view::View;
 use super::work::spend;
+use super::{keys, v2};
 
 /// Longer keys are cut off, and longer prefixes are not listed.
 const NAME_BYTES_MAX: usize = 1024;
@@ -24,17 +25,77 @@ pub struct UsageScan {
     view: View,
     next_version: (Vec<u8>, ChangeId),
     tally: UsageTally,
+    /// `None` for a prefix.
+    v2: Option<V2Scan>,
+}
+
+/// Sums up the tables of the v2 API.
+struct V2Scan {
+    /// `None` once it is complete.
+    next_key: Option<Vec<u8>>,
+    directories: UsageTally,
+    sums: QuotaUsage,
+}
+
+impl V2Scan {
+    fn step(&mut self, view: &View, mut budget_bytes: usize) -> Checked<()> {
+        let Some(from) = self.next_key.take() else { return Ok(()) };
+        let mut records = view.snapshot().cursor_in(&from, keys::V2_END.to_vec())?;
+        while let Some((key, value)) = records.try_next()? {
+            if budget_bytes == 0 {
+                self.next_key = Some(key.to_vec());
+                break;
+            }
+            spend(&mut budget_bytes, VERSION_COST_BYTES + key.len());
+            let bytes = table_record_bytes(key, value.len());
+            match key.first() {
+                Some(&keys::V2_HISTORY) => self.sums.v2_history_bytes += bytes,
+                Some(&(keys::V2_NODE | keys::V2_EXPIRING)) => self.sums.v2_key_bytes += bytes,
+                _ => {}
+            }
+            // The paths of users and roles have no leading slash.
+            if let Some(path) = v2::parse_node_path(key).filter(|it| it.starts_with('/')) {
+                self.directories.add_version(path.as_bytes(), true, bytes);
+            }
+        }
+        Ok(())
+    }
+
+    /// The quota counts somewhat less than the tables have, so the sums are cut to `counted_bytes`.
+    fn finish(&mut self, counted_bytes: u64) -> QuotaUsage {
+        let v2_key_bytes = self.sums.v2_key_bytes.min(counted_bytes);
+        let v2_history_bytes = self.sums.v2_history_bytes.min(counted_bytes - v2_key_bytes);
+        QuotaUsage {
+            v2_key_bytes,
+            v2_directories: self.directories.finish(Revision(0)).prefixes,
+            v2_history_bytes,
+            other_bytes: counted_bytes - v2_key_bytes - v2_history_bytes,
+        }
+    }
 }
 
 impl UsageScan {
     pub fn new(view: View, request: UsageRequest) -> Self {
         let next_version = (request.prefix.to_vec(), ChangeId::MAX);
-        Self { view, next_version, tally: UsageTally::new(request) }
+        let v2 = request.prefix.is_empty().then(|| V2Scan {
+            next_key: Some(keys::V2_BEGIN.to_vec()),
+            directories: UsageTally::new(request.clone()),
+            sums: QuotaUsage::default(),
+        });
+        Self { view, next_version, tally: UsageTally::new(request), v2 }
+    }
+
+    /// The size of the old versions that the scan has seen so far.
+    pub fn history_bytes(&self) -> u64 {
+        self.tally.history_bytes
     }
 
     /// Returns `None` until the scan is complete.
     pub fn step(&mut self, mut budget_bytes: usize) -> Checked<Option<UsageResponse>> {
-        let Self { view, next_version: (key, id), tally } = self;
+        let Self { view, next_version: (key, id), tally, v2 } = self;
+        if let Some(v2) = v2.as_mut().filter(|it| it.next_key.is_some()) {
+            return v2.step(view, budget_bytes).map(|()| None);
+        }
         let paused_at = view.snapshot().visit_sizes(key, *id, |entry, bytes| {
             if !entry.key.starts_with(&tally.request.prefix) {
                 return ControlFlow::Break(None);
@@ -49,21 +110,28 @@ impl UsageScan {
             ControlFlow::Continue(())
         })?;
         let Some(next_version) = paused_at.flatten() else {
-            return Ok(Some(tally.finish(view.revision())));
+            let usage = tally.finish(view.revision());
+            let key_bytes = usage.total.as_ref().map_or(0, |it| it.live_bytes + it.history_bytes);
+            let other_bytes = view.snapshot().bytes_in_use().saturating_sub(key_bytes);
+            let quota = v2.as_mut().map(|it| it.finish(other_bytes));
+            return Ok(Some(UsageResponse { quota, ..usage }));
         };
         self.next_version = next_version;
         Ok(None)
     }
 }
 
-/// Sums up versions that arrive in the order of their keys, each key's newest first.
+/// Sums up versions that arrive grouped by key and by prefix, each key's newest first.
 pub struct UsageTally {
     request: UsageRequest,
     key: Vec<u8>,
     key_sums: UsageRow,
     /// The length and the sums of each listed prefix of `key`, the shortest first.
     open_prefixes: Vec<(usize, UsageRow)>,
+    /// The latest keys without a listed prefix that begin with the same word.
+    word: UsageRow,
     total: UsageRow,
+    history_bytes: u64,
     prefixes: Ranking,
     largest_keys: Ranking,
     most_rewritten_keys: Ranking,
@@ -77,6 +145,8 @@ impl UsageTally {
             key: Vec::new(),
             key_sums: UsageRow::default(),
             open_prefixes: Vec::new(),
+            word: UsageRow::default(),
+            history_bytes: 0,
             total: UsageRow { name: request.prefix.clone(), ..UsageRow::default() },
             prefixes: Ranking::new(limit, bytes),
             largest_keys: Ranking::new(limit, bytes),
@@ -89,7 +159,6 @@ impl UsageTally {
     pub fn add_version(&mut self, key: &[u8], is_put: bool, bytes: u64) {
         let is_newest = key != self.key;
         if is_newest {
-            debug_assert!(key > &self.key[..], "invariant: the keys are sorted");
             self.move_to(key);
         }
         if is_newest && is_put {
@@ -98,11 +167,13 @@ impl UsageTally {
         } else {
             self.key_sums.history_versions += 1;
             self.key_sums.history_bytes += bytes;
+            self.history_bytes += bytes;
         }
     }
 
     pub fn finish(&mut self, revision: Revision) -> UsageResponse {
         self.move_to(&[]);
+        self.end_word();
         let prefixes = self.prefixes.finish();
         UsageResponse {
             revision: revision.0,
@@ -111,6 +182,7 @@ impl UsageTally {
             prefixes,
             largest_keys: self.largest_keys.finish(),
             most_rewritten_keys: self.most_rewritten_keys.finish(),
+            quota: None,
         }
     }
 
@@ -120,6 +192,9 @@ impl UsageTally {
         self.largest_keys.offer(&self.key, &sums);
         self.most_rewritten_keys.offer(&self.key, &sums);
         self.add_to_innermost(&sums);
+        if self.open_prefixes.is_empty() && self.request.depth > 0 {
+            self.add_to_word(&sums);
+        }
         let shared_bytes = self.key.iter().zip(next).take_while(|(old, new)| old == new).count();
         while let Some((len, sums)) = self.open_prefixes.pop_if(|(len, _)| *len > shared_bytes) {
             self.prefixes.offer(&self.key[..len], &sums);
@@ -135,11 +210,39 @@ impl UsageTally {
 
     fn add_to_innermost(&mut self, sums: &UsageRow) {
         let row = self.open_prefixes.last_mut().map_or(&mut self.total, |(_, row)| row);
-        row.keys += sums.keys;
-        row.live_bytes += sums.live_bytes;
-        row.history_versions += sums.history_versions;
-        row.history_bytes += sums.history_bytes;
+        add(row, sums);
     }
+
+    /// Counts the current key under its first word, such as `session:` for `session:17`, and `node`
+    /// for `node17`.
+    fn add_to_word(&mut self, sums: &UsageRow) {
+        let key = &self.key[..self.key.len().min(NAME_BYTES_MAX)];
+        let is_letter = |at: &usize| key[*at].is_ascii_alphabetic() || !key[*at].is_ascii();
+        let Some(end) = (self.request.prefix.len() + 1..key.len()).find(|at| !is_letter(at)) else {
+            return;
+        };
+        let word_bytes = end + usize::from(!key[end].is_ascii_digit());
+        if self.word.name != key[..word_bytes] {
+            self.end_word();
+            self.word.name = Bytes::copy_from_slice(&self.key[..word_bytes]);
+        }
+        add(&mut self.word, sums);
+    }
+
+    /// A word with one version says no more than the list of keys.
+    fn end_word(&mut self) {
+        let word = take(&mut self.word);
+        if word.keys + word.history_versions > 1 {
+            self.prefixes.offer(&word.name, &word);
+        }
+    }
+}
+
+fn add(row: &mut UsageRow, sums: &UsageRow) {
+    row.keys += sums.keys;
+    row.live_bytes += sums.live_bytes;
+    row.history_versions += sums.history_versions;
+    row.history_bytes += sums.history_bytes;
 }
 
 /// The rows with the highest scores. A shorter name wins a tie, so a prefix is never listed without

@@ -9,7 +9,7 @@ cargo clippy --version >/dev/null 2>&1 || rustup component add clippy
 missing=()
 for pair in etcd:etcd-server etcdctl:etcd-client protoc:protobuf-compiler mkfs.ext4:e2fsprogs mount:mount ip:iproute2 nft:nftables \
     curl:curl openssl:openssl python3:python3 unshare:util-linux zstd:zstd systemctl:systemd runc:runc age:age \
-    bindfs:bindfs haproxy:haproxy strace:strace faketime:faketime shellcheck:shellcheck; do
+    bindfs:bindfs haproxy:haproxy strace:strace faketime:faketime shellcheck:shellcheck promtool:prometheus; do
     PATH=$PATH:/usr/sbin:/sbin command -v "${pair%%:*}" >/dev/null || missing+=("${pair##*:}")
 done
 for pair in patroni:patroni etcd3gw:python3-etcd3gw yaml:python3-yaml; do

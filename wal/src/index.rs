@@ -69,6 +69,12 @@ impl EntryLocations {
         true
     }
 
+    /// Records where the entry before the first one is.
+    pub(crate) fn prepend(&mut self, location: EntryLocation) {
+        self.index_before_first -= 1;
+        self.entries.push_front(location);
+    }
+
     /// Forgets everything; the next entry has the index `index_before_first + 1`.
     pub(crate) fn restart(&mut self, index_before_first: u64) {
         self.index_before_first = index_before_first;

@@ -88,6 +88,7 @@ pub use error::{
 pub use format::{HARD_STATE_BYTES_MAX, LogPosition, SegmentId};
 pub use known_end::KnownEnd;
 pub use log::check::LogSummary;
+pub use log::earlier::EarlierSegment;
 pub use log::offline::Offline;
 pub use log::read::LogEntries;
 pub use log::retained::RetentionLimits;

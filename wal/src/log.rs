@@ -10,6 +10,7 @@
 //! ```
 
 pub(crate) mod check;
+pub(crate) mod earlier;
 mod fail_guard;
 pub(crate) mod offline;
 pub(crate) mod read;
@@ -24,6 +25,7 @@ use std::rc::Rc;
 
 use urd_base::coverage::RarePath;
 
+use self::earlier::UnreadSegments;
 use self::retained::Retained;
 use self::space::SpaceWaiters;
 use crate::disk::Disk;
@@ -199,10 +201,12 @@ impl<D: Disk> Log<D> {
         known_end: impl Into<KnownEnd>,
     ) -> Result<(Log<D>, Recovered), OpenError> {
         options.check(disk.block_bytes())?;
-        let (scan, warnings) = recover::examine(&disk, known_end.into()).await?;
+        let (mut scan, warnings) = recover::examine(&disk, known_end.into()).await?;
         let warnings = [disk.warnings(), warnings].concat();
+        let unread = UnreadSegments::take_from(&mut scan, disk.free_bytes().await);
         let next_id = recover::repair(&disk, &scan).await?;
         let mut log = Log::from_repaired(disk, options, scan, next_id);
+        log.retained.unread = unread;
         // Begin a new segment, since a killed process's writes may still reach the old ones. Its
         // first write records their end.
         log.write_opening().await?;
@@ -478,6 +482,7 @@ impl<D: Disk> Log<D> {
     pub fn restart(&mut self, index: u64) {
         self.locations.restart(index);
         self.retained.release_all();
+        self.retained.release_unread();
         RarePath::LogRestart.mark_test_coverage();
         self.restart_pending = true;
     }

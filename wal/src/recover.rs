@@ -20,6 +20,8 @@
 //! The bytes are untrusted: no slice is indexed here.
 #![deny(clippy::indexing_slicing)]
 
+use std::collections::BTreeMap;
+
 use urd_base::coverage::RarePath;
 use urd_base::limits::NUMBER_MAX;
 
@@ -41,7 +43,11 @@ pub(crate) struct DirectoryScan {
     pub(crate) next_link: NextSegmentLink,
     pub(crate) locations: EntryLocations,
     pub(crate) hard_state: Option<Vec<u8>>,
-    /// Spare, incomplete and empty segment files, which recovery removes.
+    /// Whether the log was restarted in one of its segments, which makes earlier ones useless.
+    pub(crate) has_restart: bool,
+    /// With their sizes. Recovery removes those that are still listed here.
+    pub(crate) spares: BTreeMap<SegmentId, u64>,
+    /// Incomplete and empty segment files, which recovery removes.
     unused_files: Vec<String>,
     unknown_files: Vec<String>,
     /// The highest id in the names of segment files, spare ones included. New segments get higher
@@ -148,7 +154,10 @@ impl DirectoryScan {
                     // already ruled out.
                     assert!(self.locations.put(index, location), "invariant: a run has no gap");
                 }
-                ReplayEvent::Restart { base } => self.locations.restart(base),
+                ReplayEvent::Restart { base } => {
+                    self.locations.restart(base);
+                    self.has_restart = true;
+                }
                 ReplayEvent::HardState(state) => self.hard_state = Some(state),
             }
         }
@@ -340,7 +349,7 @@ pub(crate) async fn scan<D: ReadDisk>(disk: &D) -> Result<DirectoryScan, OpenErr
             }
             LogFileName::Spare(id) => {
                 scan.id_max = scan.id_max.max(id);
-                scan.unused_files.push(file.name);
+                scan.spares.insert(id, file.bytes);
             }
             LogFileName::BeingZeroed => scan.unused_files.push(file.name),
             LogFileName::Unknown => scan.unknown_files.push(file.name),
@@ -547,7 +556,8 @@ pub(crate) async fn repair<D: Disk>(
     for segment in &scan.segments_after_gap {
         segment::retire(disk, segment.id(), Disposal::Remove).await?;
     }
-    for (nth, name) in scan.unused_files.iter().enumerate() {
+    let spares: Vec<_> = scan.spares.keys().copied().map(segment::spare_name).collect();
+    for (nth, name) in scan.unused_files.iter().chain(&spares).enumerate() {
         // A full disk needs space for the next segments at once. Gigabytes of retained ones can wait.
         let removed =
             if nth < 4 { disk.remove(name).await } else { disk.remove_gradually(name).await };

@@ -320,7 +320,7 @@ pub struct PrepareSegment<D: Disk> {
     /// Trimmed segments to recycle or remove, oldest first.
     pub(crate) to_recycle: Vec<Trimmed>,
     /// Retained segments that are no longer needed. Each is a spare once `to_recycle` is empty.
-    pub(crate) released: Vec<Trimmed>,
+    pub(crate) released: Vec<SegmentId>,
     /// Files outside the log that are kept for reuse as segments. This process created them all,
     /// with `segment_bytes` each.
     pub(crate) spares: Vec<SegmentId>,
@@ -341,7 +341,7 @@ pub struct PreparedSegment<D: Disk> {
     pub(crate) spares: Vec<SegmentId>,
     /// Trimmed log segments that could not be recycled or removed because of an error.
     pub(crate) to_recycle: Vec<Trimmed>,
-    pub(crate) released: Vec<Trimmed>,
+    pub(crate) released: Vec<SegmentId>,
     pub(crate) free_bytes: Option<u64>,
     pub(crate) error: Option<LogFileError>,
 }
@@ -376,7 +376,7 @@ impl<D: Disk> PrepareSegment<D> {
         }
         for released in self.released.drain(..) {
             // After an error, the next `Log::open` removes the file.
-            self.disk.remove_gradually(&spare_name(released.header.id)).await.ok();
+            self.disk.remove_gradually(&spare_name(released)).await.ok();
         }
         if let Some(next) = self.next.take() {
             self.next = Some(self.advance_next_segment(next).await?);

@@ -77,6 +77,7 @@ pub struct Jwt {
     verifying: Verifying,
     /// `None` without a private key.
     signing: Option<Signing>,
+    probe: Option<Vec<u8>>,
 }
 
 enum Verifying {
@@ -118,7 +119,26 @@ impl Jwt {
             }
             None => load_asymmetric_keys(options, private_key_file)?,
         };
-        Ok(Self { algorithm, ttl: options.ttl, verifying, signing })
+        let probe = signing.as_ref().and_then(|it| it.sign(KEY_PAIR_PROBE));
+        Ok(Self { algorithm, ttl: options.ttl, verifying, signing, probe })
+    }
+
+    /// A signature of something that is no token, by which other members can tell whether they would
+    /// accept this member's tokens. `None` without a private key.
+    #[must_use]
+    pub fn probe(&self) -> Option<&[u8]> {
+        self.probe.as_deref()
+    }
+
+    pub(crate) fn accepts_probe(&self, probe: &[u8]) -> bool {
+        self.is_signed(KEY_PAIR_PROBE, probe)
+    }
+
+    fn is_signed(&self, message: &[u8], signature: &[u8]) -> bool {
+        match &self.verifying {
+            Verifying::Hmac(key) => hmac::verify(key, message, signature).is_ok(),
+            Verifying::Public(key) => key.verify_sig(message, signature).is_ok(),
+        }
     }
 
     /// Returns `None` without a private key.
@@ -159,11 +179,9 @@ impl Jwt {
         let user = claims["username"].as_str().ok_or("it has no username")?;
         let revision = whole_number(&claims["revision"]).ok_or("it has no revision")?;
         let signature = URL_SAFE_NO_PAD.decode(signature).map_err(|_| "its signature is wrong")?;
-        let verified = match &self.verifying {
-            Verifying::Hmac(key) => hmac::verify(key, signed_part.as_bytes(), &signature),
-            Verifying::Public(key) => key.verify_sig(signed_part.as_bytes(), &signature),
-        };
-        verified.map_err(|_| "its signature is wrong")?;
+        if !self.is_signed(signed_part.as_bytes(), &signature) {
+            return Err("its signature is wrong");
+        }
         Ok(Claims { user: user.into(), revision, expires_at })
     }
 }

@@ -61,7 +61,7 @@ pub(super) async fn serve<N: LogAccess + MaintenanceAccess>(
         "root": rank == CallerRank::Root,
         "members": if rank >= CallerRank::User { members_json(&**node) } else { Value::Null },
         "alarms": if rank >= CallerRank::User { alarms_json(&**node) } else { Value::Null },
-        "findings": diagnose(&**node, reports.as_ref().map(|it| &it[..])).findings,
+        "findings": diagnose(&**node, reports.as_ref().map(|it| &it[..]), None).findings,
         "busiest": reports.as_ref().filter(|_| rank == CallerRank::Root).map(|it| busiest_json(&**node, it)),
         "serving": {"state": serving.name(), "text": serving.to_string()},
         "majority": majority_json(&**node),

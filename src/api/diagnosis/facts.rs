@@ -5,6 +5,7 @@ use std::time::Duration;
 use urd_base::ids::{MemberId, Revision};
 use urd_member::serving::ServingState;
 use urd_proto::etcdserverpb::{AlarmMember, Member};
+use urd_proto::urdpb::UsageResponse;
 
 use crate::member_report::{HealthReport, LinkReport, MemberReport, Reported, member_name};
 
@@ -46,6 +47,17 @@ pub(super) struct Details {
     pub(super) compacted: Revision,
     pub(super) live_keys: u64,
     pub(super) old_versions: u64,
+    /// `None` if it was not measured.
+    pub(super) space: Option<SpaceUse>,
+    /// The members whose JWTs this one refuses.
+    pub(super) foreign_signers: Vec<MemberId>,
+}
+
+pub(crate) struct SpaceUse {
+    /// What a compaction would free at least.
+    pub(crate) history_bytes: u64,
+    /// `None` if the scan has run out of time.
+    pub(crate) usage: Option<UsageResponse>,
 }
 
 impl Facts {

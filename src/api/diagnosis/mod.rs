@@ -5,6 +5,7 @@
 
 mod availability;
 mod facts;
+mod load;
 mod setup;
 mod source;
 mod storage;
@@ -17,14 +18,21 @@ use urd_proto::etcdserverpb::AlarmType;
 use urd_store::View;
 
 pub(crate) use self::availability::{first_startup, repair, startup};
+pub(crate) use self::facts::SpaceUse;
 use self::facts::{Details, Facts};
+pub(crate) use self::storage::is_worth_measuring;
+use crate::auth::Tokens;
 use crate::member_report::{Reported, member_name};
 use crate::node::{HostUpkeep, MaintenanceAccess};
 use crate::required_auth;
 use crate::v3::migration;
 
 /// `reports` is `None` for a guest.
-pub(crate) fn diagnose<N: MaintenanceAccess>(node: &N, reports: Option<&[Reported]>) -> Diagnosis {
+pub(crate) fn diagnose<N: MaintenanceAccess>(
+    node: &N,
+    reports: Option<&[Reported]>,
+    space: Option<SpaceUse>,
+) -> Diagnosis {
     let published = node.published();
     let view = &published.view;
     let identity = node.state().identity;
@@ -38,6 +46,8 @@ pub(crate) fn diagnose<N: MaintenanceAccess>(node: &N, reports: Option<&[Reporte
         compacted: view.compacted(),
         live_keys: view.live_keys(),
         old_versions: view.snapshot().kept_changes().saturating_sub(view.live_keys()),
+        space,
+        foreign_signers: foreign_signers(&node.state().authenticator.tokens, reports),
     });
     let lacks_auth = required_auth::is_unmet(node) && !published.serving.is_starting();
     let facts = Facts {
@@ -74,6 +84,14 @@ pub(crate) fn diagnose<N: MaintenanceAccess>(node: &N, reports: Option<&[Reporte
     }
 }
 
+fn foreign_signers(tokens: &Tokens, reports: &[Reported]) -> Vec<MemberId> {
+    let Tokens::Jwt(jwt) = tokens else { return Vec::new() };
+    let is_foreign = |it: &Reported| {
+        Some(!jwt.accepts_probe(it.report.as_ref().ok()?.health.as_ref()?.token_probe.as_ref()?))
+    };
+    reports.iter().filter(|it| is_foreign(it) == Some(true)).map(|it| it.member).collect()
+}
+
 /// Whether this member may have missed that authentication was enabled, because it lags.
 pub(crate) fn may_lack_users<N: MaintenanceAccess>(node: &N, reports: &[Reported]) -> bool {
     let mut reports = reports.iter().filter_map(|it| it.report.as_ref().ok());
@@ -82,8 +100,13 @@ pub(crate) fn may_lack_users<N: MaintenanceAccess>(node: &N, reports: &[Reported
 }
 
 fn findings(facts: &Facts) -> Vec<Finding> {
-    let mut findings =
-        [availability::check(facts), storage::check(facts), setup::check(facts)].concat();
+    let mut findings = [
+        availability::check(facts),
+        storage::check(facts),
+        setup::check(facts),
+        load::check(facts),
+    ]
+    .concat();
     findings.extend(source::check(facts));
     findings.sort_by_key(|finding| finding.severity);
     add_precautions(&mut findings);

@@ -16,8 +16,16 @@ const ARCHIVE_DELAY_SECONDS_MAX: u64 = 900;
 const BACKUP_AGE_SECONDS_MAX: i64 = 2 * DAY_SECONDS;
 
 pub(super) fn check(facts: &Facts) -> Vec<Finding> {
-    let checks =
-        [forced_cluster, versions, certificates, clocks, archives, shared_archive, snapshots];
+    let checks = [
+        forced_cluster,
+        versions,
+        tokens,
+        certificates,
+        clocks,
+        archives,
+        shared_archive,
+        snapshots,
+    ];
     checks.iter().filter_map(|check| check(facts)).chain(settings(facts)).collect()
 }
 
@@ -56,6 +64,18 @@ fn versions(facts: &Facts) -> Option<Finding> {
                  can split the cluster. Releases before 0.4 do not report this flag",
             )
             .advise("Install the same version on all members")
+            .advise(facts.restart_advice()),
+    )
+}
+
+fn tokens(facts: &Facts) -> Option<Finding> {
+    let signers =
+        Some(facts.names(facts.details.foreign_signers.clone())).filter(|it| !it.is_empty())?;
+    Some(
+        Check::Settings
+            .finds("Members refuse each other's tokens, so a login works only at some of them")
+            .because([format!("{} cannot verify the JWTs of {signers}", facts.name(facts.own))])
+            .advise("Give all members the same keys and sign-method in --auth-token")
             .advise(facts.restart_advice()),
     )
 }

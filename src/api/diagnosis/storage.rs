@@ -8,18 +8,24 @@ use urd_base::size::show_size;
 use urd_proto::etcdserverpb::AlarmType;
 
 use super::facts::{DAY_SECONDS, Facts, SAVE_SNAPSHOT, in_words, seconds_since, uptime_seconds};
-use crate::member_report::MemberReport;
+use super::load;
+use crate::member_report::{MemberReport, Reported};
+use crate::symptoms::{Symptom, SymptomKind};
 use crate::v3::migration::alarms::is_raised_by_switch;
 
 const QUOTA_WARNING_PERCENT: u64 = 80;
 /// Old versions are worth a finding from this number on, or from this share of the quota.
 const OLD_VERSIONS_MAX: u64 = 100_000;
 const UNCOMPACTED_PERCENT: u64 = 25;
+/// A compaction cannot be undone, so it is advised only if it frees this share of the space in use.
+const FREED_PERCENT_MIN: u64 = 5;
+/// As in the bundled alert.
+const REPAIR_NOTICE_SECONDS: i64 = 3600;
 const FORWARDS_DELETIONS: &str =
     "Do not delete keys or compact here, because this cluster forwards both to its source";
 
 pub(super) fn check(facts: &Facts) -> Vec<Finding> {
-    let mut findings = vec![full_disks(facts), slow_disks(facts), damage(facts)];
+    let mut findings = vec![full_disks(facts), slow_disks(facts), damage(facts), repairs(facts)];
     // A member's own id can look like that of a switch.
     let is_member = |id| facts.details.members.iter().any(|it| it.id == id);
     if facts.alarms.iter().any(|it| is_raised_by_switch(it) && !is_member(it.member_id)) {
@@ -55,10 +61,22 @@ fn affected(
 fn full_disks(facts: &Facts) -> Option<Finding> {
     let names = affected(facts, facts.is_disk_full, |it| it.is_disk_full)?;
     let is_down = facts.details.refuses_growth;
+    let shortages =
+        facts.health().filter(|(_, it)| it.missing_snapshot_bytes > 0).map(|(id, it)| {
+            let missing = show_size(it.missing_snapshot_bytes);
+            format!(
+                "{} cannot catch up, because it needs {missing} more space for a snapshot",
+                facts.name(id)
+            )
+        });
+    let mut reasons: Vec<_> = shortages.collect();
+    if reasons.len() < facts.reports().filter(|(_, it)| it.is_disk_full).count().max(1) {
+        reasons.push("there is no space for the log, the next checkpoint or a snapshot".to_owned());
+    }
     let finding = Check::FullDisk
         .finds(format!("The disk of {names} is full"))
         .down_if(is_down)
-        .because(["there is no space for the log or for the next checkpoint"])
+        .because(reasons)
         .because(is_down.then_some("no majority has space, so requests that add data fail"))
         .run("On that host, find the volume of --data-dir or --wal-dir", "df -h")
         .advise("Enlarge it, or delete other files on it, but none of Urd's. No restart is needed");
@@ -74,7 +92,10 @@ fn slow_disks(facts: &Facts) -> Option<Finding> {
     let slow = facts.health().flat_map(|(_, it)| &it.slow_disks).map(|id| MemberId(*id));
     // To the leader, a member that is down or has a full disk can look slow.
     let slow = slow.filter(|id| facts.report(*id).is_some_and(|it| !it.is_disk_full));
-    let names = facts.names(stalled.clone().map(|(id, _)| id).chain(slow.clone()));
+    let is_log_slow = |it: &Symptom| it.kind == i32::from(SymptomKind::SlowLogWrites);
+    let often_slow = facts.health().filter(|(_, it)| it.symptoms.iter().any(is_log_slow));
+    let names =
+        facts.names(stalled.clone().chain(often_slow).map(|(id, _)| id).chain(slow.clone()));
     if names.is_empty() {
         return None;
     }
@@ -97,6 +118,7 @@ fn slow_disks(facts: &Facts) -> Option<Finding> {
             .because(slow.map(|names| {
                 format!("most writes of {names} take longer than --heartbeat-interval")
             }))
+            .because(load::symptoms(facts, SymptomKind::SlowLogWrites))
             .run(
                 "On that host, look for a saturated or failing device",
                 "iostat -x 1 5; dmesg | tail",
@@ -149,6 +171,22 @@ fn damage(facts: &Facts) -> Option<Finding> {
     ))
 }
 
+fn repairs(facts: &Facts) -> Option<Finding> {
+    let is_recent = |it: &MemberReport| {
+        it.upkeep.is_some_and(|upkeep| {
+            upkeep.repaired > 0
+                && seconds_since(it, upkeep.repaired.cast_signed()) < REPAIR_NOTICE_SECONDS
+        })
+    };
+    let names = affected(facts, false, is_recent)?;
+    Some(
+        Check::Repaired
+            .finds(format!("The files of {names} have needed a repair in the last hour"))
+            .because(["no data was lost, but damage may indicate failing hardware"])
+            .run("On that host, check the disk and the memory", "dmesg | tail"),
+    )
+}
+
 fn alarm(facts: &Facts, kind: AlarmType) -> Option<String> {
     let members = facts.alarms.iter().filter(|it| it.alarm() == kind);
     let names = facts.names(members.map(|it| MemberId(it.member_id)));
@@ -172,6 +210,38 @@ fn quota_percent(report: &MemberReport) -> Option<u64> {
     report.bytes_in_use.saturating_mul(100).checked_div(report.quota_bytes.try_into().ok()?)
 }
 
+/// Whether a finding may depend on what takes the space.
+pub(crate) fn is_worth_measuring(reports: &[Reported]) -> bool {
+    let mut reports = reports.iter().filter_map(|it| it.report.as_ref().ok());
+    reports.any(|it| quota_percent(it) >= Some(UNCOMPACTED_PERCENT))
+}
+
+/// Whether a compaction would free much space. `None` if that is unknown.
+fn is_history_large(facts: &Facts) -> Option<bool> {
+    let space = facts.details.space.as_ref()?;
+    let is_large =
+        space.history_bytes * 100 >= facts.report(facts.own)?.bytes_in_use * FREED_PERCENT_MIN;
+    (is_large || space.usage.is_some()).then_some(is_large)
+}
+
+/// What takes the space, and whether the v2 API takes most of it.
+fn shares(facts: &Facts) -> Option<(String, bool)> {
+    let usage = facts.details.space.as_ref()?.usage.as_ref()?;
+    let (keys, rest) = usage.total.as_ref().zip(usage.quota.as_ref())?;
+    let v2_bytes = rest.v2_key_bytes + rest.v2_history_bytes;
+    let parts = [
+        ("current keys", keys.live_bytes),
+        ("their history", keys.history_bytes),
+        ("v2 keys and their events", v2_bytes),
+        ("leases, users and members", rest.other_bytes),
+    ];
+    let texts = parts
+        .iter()
+        .filter(|it| it.1 > 0)
+        .map(|(what, bytes)| format!("{what}: {}", show_size(*bytes)));
+    Some((texts.collect::<Vec<_>>().join("; "), v2_bytes > keys.live_bytes + keys.history_bytes))
+}
+
 fn quota(facts: &Facts) -> Option<Finding> {
     // `alarm disarm` would clear that alarm too.
     let is_corrupt = alarm(facts, AlarmType::Corrupt).is_some();
@@ -189,6 +259,7 @@ fn quota(facts: &Facts) -> Option<Finding> {
     } else {
         "The space quota is nearly used up"
     };
+    let (shares, is_mostly_v2) = shares(facts).unzip();
     let finding = Check::Quota
         .finds(summary)
         .down_if(is_full)
@@ -201,6 +272,7 @@ fn quota(facts: &Facts) -> Option<Finding> {
                 show_size(it.quota_bytes.unsigned_abs())
             )
         }))
+        .because(shares)
         .run("See which keys take the space", "urdctl du")
         .run("See who writes them, and stop that client if it misbehaves", "urdctl top");
     if facts.is_migrating {
@@ -211,10 +283,13 @@ fn quota(facts: &Facts) -> Option<Finding> {
                 .advise(FORWARDS_DELETIONS),
         );
     }
-    let finding = advise_compaction(facts, finding).advise(
+    let remedy = if is_mostly_v2 == Some(true) {
+        "Delete v2 keys, lower --v2-history, or raise --quota-backend-bytes on all members"
+    } else {
         "If live keys take the space, delete some and compact, or raise --quota-backend-bytes on \
-         all members",
-    ).advise(facts.restart_advice());
+         all members"
+    };
+    let finding = advise_compaction(facts, finding).advise(remedy).advise(facts.restart_advice());
     Some(if is_full && !is_corrupt {
         finding.run("Accept writes again", "urdctl alarm disarm")
     } else {
@@ -228,18 +303,27 @@ fn advise_compaction(facts: &Facts, finding: Finding) -> Finding {
     let is_urgent = alarm(facts, AlarmType::Nospace).is_some();
     let margin = if is_urgent { 0 } else { (details.revision.0 - details.compacted.0) / 10 };
     let revision = Revision(details.revision.0 - margin);
-    if revision <= details.compacted || details.old_versions == 0 {
+    let is_helpful = is_history_large(facts).or(has_many_old_versions(facts).then_some(true));
+    if revision <= details.compacted || details.old_versions == 0 || is_helpful == Some(false) {
         return finding;
     }
-    finding
-        .because([format!(
-            "current keys: {}; old versions: {}",
-            details.live_keys, details.old_versions
-        )])
-        .run(
-            "Free the history. This permanently discards the versions before that revision",
-            format!("urdctl compaction {revision} --physical --command-timeout=5m"),
-        )
+    let finding = finding.because([format!(
+        "current keys: {}; old versions: {}",
+        details.live_keys, details.old_versions
+    )]);
+    if is_helpful.is_none() {
+        return finding.advise(
+            "Only if `urdctl du` shows much HISTORY, compact it, as the runbook describes",
+        );
+    }
+    finding.run(
+        "Free the history. This permanently discards the versions before that revision",
+        format!("urdctl compaction {revision} --physical --command-timeout=5m"),
+    )
+}
+
+fn has_many_old_versions(facts: &Facts) -> bool {
+    facts.details.old_versions >= OLD_VERSIONS_MAX.max(facts.details.live_keys)
 }
 
 /// Clients such as Kubernetes compact by themselves, so the flag alone proves nothing.
@@ -254,8 +338,10 @@ fn compaction(facts: &Facts) -> Option<Finding> {
     };
     let is_automatic = facts.is_migrating || !facts.reports().all(|(_, it)| is_off(it));
     // A few old versions can be most of the bytes.
-    let is_much = details.old_versions >= OLD_VERSIONS_MAX.max(details.live_keys)
-        || details.old_versions > 0 && quota_percent(report) >= Some(UNCOMPACTED_PERCENT);
+    let is_much = has_many_old_versions(facts)
+        || details.old_versions > 0
+            && quota_percent(report) >= Some(UNCOMPACTED_PERCENT)
+            && is_history_large(facts) != Some(false);
     let idle_seconds =
         seconds_since(report, report.health.as_ref()?.compacted_at).min(uptime_seconds(report));
     let is_recent = details.compacted > Revision(0) && idle_seconds < DAY_SECONDS;

@@ -4,6 +4,7 @@
 //! so the request may carry a password, which this member checks against its own copy of the users.
 
 use std::rc::Rc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use http::{Method, Request, Response, StatusCode, header};
@@ -14,10 +15,13 @@ use urd_rpc::responses::{self, method_not_allowed};
 use urd_rpc::scope::Scope;
 
 use super::user::{identify, parse_basic_auth};
-use crate::diagnosis::{diagnose, may_lack_users};
+use crate::diagnosis::{diagnose, is_worth_measuring, may_lack_users};
 use crate::member_report::Reported;
 use crate::node::{ApiNode, HostUpkeep};
 use crate::{required_auth, v3};
+
+/// How long a diagnosis may look for what takes the space.
+const SCAN_TIME: Duration = Duration::from_secs(2);
 
 /// With `?brief`, responds at once with what a guest may see. `?bundle` adds the raw facts.
 pub(super) async fn serve<N: ApiNode>(
@@ -37,7 +41,13 @@ pub(super) async fn serve<N: ApiNode>(
         _ if query == Some("brief") => Err("the request was brief".to_owned()),
         _ => permitted_reports(node, client, request).await,
     };
-    let mut diagnosis = diagnose(&**node, reports.as_deref().ok());
+    let space = match &reports {
+        Ok(reports) if is_worth_measuring(reports) => {
+            v3::diagnostics::measure_space(&**node, SCAN_TIME).await
+        }
+        _ => None,
+    };
+    let mut diagnosis = diagnose(&**node, reports.as_deref().ok(), space);
     diagnosis.notes.extend(
         reports
             .as_ref()

@@ -2,10 +2,13 @@
 //!
 //! Paths, parameters, methods, types and bodies are those of etcd 3.7 (`etcdhttp`).
 
+use std::io::Write;
 use std::rc::Rc;
 
 use bytes::Bytes;
-use http::{Method, Request, Response, StatusCode};
+use flate2::Compression;
+use flate2::write::GzEncoder;
+use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, header};
 use urd_base::version::ETCD_VERSION;
 use urd_rpc::responses::{JSON, method_not_allowed, not_found, with_type};
 
@@ -46,8 +49,7 @@ pub(super) async fn serve<N: LogAccess + MaintenanceAccess>(
     let path = request.uri().path();
     if path == "/metrics" {
         // `/metrics` is served for any HTTP method, as by Prometheus' Go client.
-        let content_type = "text/plain; version=0.0.4; charset=utf-8";
-        return with_type(StatusCode::OK, content_type, node.upkeep().metrics(node.state()));
+        return metrics(node.upkeep().metrics(node.state()), request.headers());
     }
     let Some(page) = Page::parse(path) else {
         return not_found();
@@ -62,6 +64,29 @@ pub(super) async fn serve<N: LogAccess + MaintenanceAccess>(
         Page::Variables => variables(&**node),
         Page::Checks(checks) => checks.run(node, &parameters).await,
     }
+}
+
+fn metrics(text: String, request: &HeaderMap) -> Response<Bytes> {
+    let respond =
+        |body: Vec<u8>| with_type(StatusCode::OK, "text/plain; version=0.0.4; charset=utf-8", body);
+    if !accepts_gzip(request) {
+        return respond(text.into_bytes());
+    }
+    // The lowest level leaves twice as many bytes, and higher ones take longer than the rendering.
+    let mut encoder = GzEncoder::new(Vec::new(), Compression::new(2));
+    let compressed = encoder.write_all(text.as_bytes()).and_then(|()| encoder.finish());
+    let mut response = respond(compressed.expect("invariant: writing to a Vec does not fail"));
+    response.headers_mut().insert(header::CONTENT_ENCODING, HeaderValue::from_static("gzip"));
+    response
+}
+
+fn accepts_gzip(request: &HeaderMap) -> bool {
+    let values = request.get_all(header::ACCEPT_ENCODING).iter().filter_map(|it| it.to_str().ok());
+    values.flat_map(|it| it.split(',')).any(|item| {
+        let (coding, weight) = item.split_once(';').unwrap_or((item, ""));
+        let is_refused = weight.trim().strip_prefix("q=").is_some_and(|it| it.parse() == Ok(0.0));
+        coding.trim().eq_ignore_ascii_case("gzip") && !is_refused
+    })
 }
 
 /// Answers `/version`: etcd's fields with the versions of its API, then Urd's release and its

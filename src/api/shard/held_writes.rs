@@ -8,9 +8,9 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use tokio::sync::oneshot;
-use urd_base::error::Unavailable;
+use urd_member::batches::Waiters;
 use urd_rpc::fair::{Rounds, Share};
-use urd_store::command::CommandKind;
+use urd_store::command::{BatchBuilder, CommandKind};
 use urd_store::v2::V2Request;
 
 use super::waiter::WriteWaiter;
@@ -23,11 +23,16 @@ pub(super) enum HeldWrite {
 }
 
 impl HeldWrite {
-    pub(super) fn fail(self, unavailable: Unavailable) {
-        match self {
-            Self::V3(_, _, waiter) => waiter.fail(unavailable),
-            Self::V2(_, sender) => WriteWaiter::V2(sender).fail(unavailable),
-        }
+    pub(super) fn into_waiters(self) -> Waiters<WriteWaiter> {
+        let mut requests = BatchBuilder::default();
+        let waiter = match self {
+            Self::V3(kind, message, waiter) => {
+                requests.append(kind, &message);
+                waiter
+            }
+            Self::V2(_, sender) => WriteWaiter::V2(sender),
+        };
+        Waiters { callers: vec![Some(waiter)], requests: Some(requests) }
     }
 }
 

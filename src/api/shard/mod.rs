@@ -15,7 +15,7 @@ mod publication;
 mod waiter;
 mod watching;
 
-use std::cell::RefCell;
+use std::cell::{LazyCell, RefCell};
 use std::rc::Rc;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Instant;
@@ -25,14 +25,14 @@ use slab::Slab;
 use tokio::sync::{oneshot, watch};
 use urd_base::error::{Error, Unavailable};
 use urd_base::signal::Signal;
-use urd_member::batches::Batches;
+use urd_member::batches::{Batches, Waiters};
 use urd_member::leases::timeout_error;
 use urd_member::slow::SlowEntry;
 use urd_member::{self as member, RequestKey, ShardRequest, ShardResponse};
 use urd_rpc::call::Call;
 use urd_rpc::slow::{SlowCallDetails, WriteStages};
 use urd_rpc::status::CANCELLED;
-use urd_store::command::{BatchBuilder, CommandKind};
+use urd_store::command::{Batch, BatchBuilder, CommandKind};
 
 use self::held_writes::{HeldWrite, HeldWrites};
 pub use self::host::ShardHost;
@@ -217,7 +217,7 @@ impl<H: ShardHost> Shard<H> {
                     published.view.applied() >= view.applied(),
                     "invariant: an entry is published before its responses"
                 );
-                let waiters = self.take_write_waiters(key);
+                let waiters = self.take_write_waiters(key).callers;
                 // The entry comes from the leader, and a faulty peer must not crash a release
                 // build.
                 debug_assert_eq!(
@@ -247,9 +247,7 @@ impl<H: ShardHost> Shard<H> {
                 }
             }
             ShardResponse::Failed { key, unavailable } => {
-                for waiter in self.take_write_waiters(key).into_iter().flatten() {
-                    waiter.fail(unavailable);
-                }
+                self.fail_writes(self.take_write_waiters(key), unavailable);
             }
             ShardResponse::Readable { key, outcome } => {
                 let reads = self.batches.borrow_mut().settle_reads(key);
@@ -325,8 +323,21 @@ impl<H: ShardHost> Shard<H> {
         }
     }
 
-    /// `None` stands for a caller that has timed out.
-    fn take_write_waiters(&self, key: RequestKey) -> Vec<Option<WriteWaiter>> {
+    /// The warnings about slow calls get the requests' keys.
+    #[cold]
+    fn fail_writes(&self, waiters: Waiters<WriteWaiter>, unavailable: Unavailable) {
+        let batch = LazyCell::new(|| Batch::decode(waiters.requests?.finish()).ok());
+        for (position, waiter) in waiters.callers.into_iter().enumerate() {
+            let Some(waiter) = waiter else { continue };
+            let details = || {
+                let command = batch.as_ref().and_then(|it| it.commands().get(position));
+                command.map(|it| SlowCallDetails::of_command(it, None)).unwrap_or_default()
+            };
+            self.state.slow_calls.answer(|| waiter.fail(unavailable), details);
+        }
+    }
+
+    fn take_write_waiters(&self, key: RequestKey) -> Waiters<WriteWaiter> {
         let waiters = self.batches.borrow_mut().settle_writes(key);
         if !self.held_writes.borrow().is_empty() {
             self.release_held_writes();
@@ -345,12 +356,12 @@ impl<H: ShardHost> Shard<H> {
         let (waiters, reads) = self.batches.borrow_mut().take_overdue(is_overdue);
         let lease_error = timeout_error(/* has_leader */ !self.is_leaderless());
         self.lease_requests.end_overdue(is_overdue, Err(lease_error));
-        for waiter in waiters {
-            waiter.fail(Unavailable::TimedOut);
+        for waiters in waiters {
+            self.fail_writes(waiters, Unavailable::TimedOut);
         }
         let held_writes = self.held_writes.borrow_mut().take_if_stuck(is_overdue);
         for write in held_writes {
-            write.fail(Unavailable::TimedOut);
+            self.fail_writes(write.into_waiters(), Unavailable::TimedOut);
         }
         for read in reads {
             v3::resume_read(self, read, Err(Unavailable::TimedOut));

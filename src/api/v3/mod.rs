@@ -6,7 +6,7 @@ pub mod answers;
 pub mod auth;
 pub(crate) mod cluster;
 pub mod cost;
-mod diagnostics;
+pub(crate) mod diagnostics;
 pub(crate) mod downgrade;
 pub(crate) mod election;
 pub(crate) mod health;
@@ -39,6 +39,7 @@ use urd_rpc::call::Call;
 use urd_rpc::method::Method;
 use urd_rpc::observed::CallObserver;
 use urd_rpc::reply::Reply;
+use urd_rpc::slow::SlowCallDetails;
 
 pub(super) use self::access::{identify, log_refusal};
 use self::agent::{QueueAgent, Routes};
@@ -215,12 +216,17 @@ pub fn resume_read<N: MaintenanceAccess>(
         (WaitingRead::Txn(request, reply), Ok(())) => txn::answer_read(node, request, reply),
         (WaitingRead::MemberList(reply), Ok(())) => cluster::answer_member_list(node, reply),
         (
-            WaitingRead::Range(_, reply)
-            | WaitingRead::RangeStream(_, reply)
-            | WaitingRead::Txn(_, reply)
-            | WaitingRead::MemberList(reply),
-            Err(unavailable),
-        ) => reply.fail(unavailable.into()),
+            WaitingRead::Range(request, reply) | WaitingRead::RangeStream(request, reply),
+            Err(error),
+        ) => {
+            let details = || SlowCallDetails::of_range(&request, None);
+            node.state().slow_calls.answer(|| reply.fail(error.into()), details);
+        }
+        (WaitingRead::Txn(request, reply), Err(error)) => {
+            let details = || SlowCallDetails::of_txn(&request);
+            node.state().slow_calls.answer(|| reply.fail(error.into()), details);
+        }
+        (WaitingRead::MemberList(reply), Err(error)) => reply.fail(error.into()),
     }
 }
 

@@ -93,6 +93,13 @@ impl RunningMember {
         self.handshake_identity.nonces.applied
     }
 
+    /// Whether any leader has reached this member of a bootstrapped log. Its first entry has a nonce.
+    pub(super) fn has_had_leader(&self) -> bool {
+        self.has_leader
+            || self.last_index != self.applied_index()
+            || !self.handshake_identity.nonces.newest.is_empty()
+    }
+
     /// Whether the running `members` include a majority of the voters of `log`. Then that cluster
     /// is not lost, and `--force-new-cluster` must not replace it.
     #[must_use]

@@ -17,7 +17,7 @@
 //!    identity again when it changes.
 //! 4. **An empty directory never takes a member id that is known with another directory.** It
 //!    [replaces](rejoin) that member under a new id instead. The exception is an interrupted join
-//!    on which no quorum depends. The new directory then succeeds the former one, which is refused.
+//!    or restore on which no quorum depends. The new directory then succeeds the former one, which is refused.
 //! 5. **If two sides meet that could each have a quorum, one stops** ([`Encounters`]). A copy of
 //!    the data at another address stops nobody.
 //!

@@ -319,7 +319,7 @@ impl Newcomer {
             return match self.plan.role {
                 NewcomerRole::Restorer => NewcomerStep::SkipRestore,
                 NewcomerRole::BootstrapPeer | NewcomerRole::Joiner => {
-                    self.join(running, find_own_id)
+                    self.join(running, &ready_peers, find_own_id)
                 }
             };
         }

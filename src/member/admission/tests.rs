@@ -338,6 +338,39 @@ fn a_bootstrap_peer_that_no_quorum_has_met_may_begin_again_empty() {
 }
 
 #[test]
+fn a_restore_may_be_repeated_only_if_no_former_directory_can_have_led() {
+    let restored = |id, directory_id| {
+        let record = DirectoryIdentity::of_restored(DirectoryId(directory_id), &store(None));
+        Newcomer::new(plan(id, false), record.unwrap(), directory_id)
+    };
+    let mut former = restored(1, 7);
+    attempt(&mut former, &mut [restored(2, 2), restored(3, 3)]);
+    let second = |last_index| {
+        let Ok(AdmissionResponse::Running(member)) = running(2, &[]) else { unreachable!() };
+        let bootstrap = former.record().bootstrap.clone();
+        Ok(AdmissionResponse::Running(RunningMember { bootstrap, last_index, ..member }))
+    };
+    let status = |mut peer: Newcomer| Ok(peer.respond(&AdmissionRequest::Status));
+    let step = |mut own: Newcomer, replies: [AdmissionReply; 2]| {
+        own.begin();
+        own.receive(replies.into(), Duration::ZERO, |_| None)
+    };
+    let admitted = step(restored(1, 10), [second(1), status(restored(3, 30))]);
+    assert!(matches!(admitted, NewcomerStep::Admitted(_)), "{admitted:?}");
+    for replies in [
+        [second(1), Err(String::new())],
+        [second(1), status(newcomer(3, 30, false))],
+        [second(2), status(restored(3, 30))],
+    ] {
+        assert_eq!(step(restored(1, 10), replies), NewcomerStep::Wait(Wait::RepeatedRestore));
+    }
+    assert_eq!(
+        step(newcomer(1, 10, false), [second(1), status(newcomer(3, 30, false))]),
+        NewcomerStep::KnownWithOtherDirectory(MemberId(1))
+    );
+}
+
+#[test]
 fn members_that_restore_by_themselves_skip_to_one_revision() {
     let restored = || {
         let mut store = store(None);

@@ -37,6 +37,13 @@
 //! the interval grows with the number of leases. After a renewal, none is due for half the TTL,
 //! because clients renew after a third of it.
 //!
+//! # When the time runs
+//!
+//! A lease's time runs only while its holder can renew it. Each pass of the leader winds the
+//! [`LeaseClock`] up for a moment, unless too many voters are starting or stopping. So it also stands
+//! still while the leader's process is paused. Here `now` is the member's time, and `time` that of
+//! the leases.
+//!
 //! # Held leases
 //!
 //! After a migration, etcd may still renew a [held](urd_store::migration::Hold) lease. Such a lease
@@ -49,6 +56,7 @@
 //! cluster relies on that: a lock's holder may renew its lease in the new cluster, and a waiter
 //! here must not get the lock too.
 
+mod clock;
 #[cfg(test)]
 mod tests;
 
@@ -63,6 +71,7 @@ use urd_store::command::{BatchBuilder, Command, LeaseCheckpoints, LeaseExpiry};
 use urd_store::lease::LeaseChange;
 use urd_store::{Checked, View};
 
+use self::clock::LeaseClock;
 use crate::lease_request::{LeaseRequest, LeaseResponse};
 
 /// Minimum time between two checkpoints of one lease's remaining TTL. A tenth of the TTL if that is
@@ -111,10 +120,10 @@ struct TimedLease {
 
 impl TimedLease {
     /// A lease without a timer, for which the store has `time_left` of its `ttl`.
-    fn new(now: Instant, ttl: Duration, time_left: Duration, stored_ttl: StoredTtl) -> Self {
+    fn new(time: Instant, ttl: Duration, time_left: Duration, stored_ttl: StoredTtl) -> Self {
         Self {
             ttl,
-            expires_at: now + time_left,
+            expires_at: time + time_left,
             stored_ttl,
             assured_ttl: time_left,
             is_clearing_late: false,
@@ -124,8 +133,8 @@ impl TimedLease {
         }
     }
 
-    fn has_expired(&self, now: Instant) -> bool {
-        self.expires_at <= now && !self.etcd_may_renew
+    fn has_expired(&self, time: Instant) -> bool {
+        self.expires_at <= time && !self.etcd_may_renew
     }
 }
 
@@ -144,6 +153,7 @@ pub(crate) struct Lessor<A> {
     /// The term in which this member, as the leader, has started the timers. `None` while they do
     /// not run.
     term: Option<Term>,
+    clock: LeaseClock,
     /// The time from which ticks are counted.
     tick_origin: Instant,
     timers: BTreeSet<(Instant, LeaseId)>,
@@ -170,6 +180,7 @@ impl<A> Lessor<A> {
         Self {
             writes_checkpoints,
             term: None,
+            clock: LeaseClock::default(),
             tick_origin: now,
             timers: BTreeSet::new(),
             leases: BTreeMap::new(),
@@ -199,6 +210,7 @@ impl<A> Lessor<A> {
     /// Starts timers for all leases of `view`, because this member leads in `term`. Does nothing
     /// until an entry of `term` is applied: entries of earlier leaders may still change leases.
     pub(crate) fn promote(&mut self, now: Instant, term: Term, view: &View) -> Checked<()> {
+        let time = self.clock.at(now);
         if view.term() < term {
             return Ok(());
         }
@@ -211,12 +223,12 @@ impl<A> Lessor<A> {
                 if lease.remaining == 0 { StoredTtl::Full } else { StoredTtl::Partial };
             let ttl = seconds(lease.ttl);
             let etcd_may_renew = view.lease_hold().is_some_and(|hold| hold.covers(lease.granted));
-            let lease = TimedLease::new(now, ttl, time_left, stored_ttl);
+            let lease = TimedLease::new(time, ttl, time_left, stored_ttl);
             self.leases.insert(id, TimedLease { etcd_may_renew, ..lease });
         })?;
         let ids: Vec<LeaseId> = self.leases.keys().copied().collect();
         for id in ids {
-            self.set_timer(id, now);
+            self.set_timer(id, time);
         }
         Ok(())
     }
@@ -229,16 +241,23 @@ impl<A> Lessor<A> {
         *self = Self {
             responses,
             renewal_count: self.renewal_count,
-            ..Self::new(now, self.writes_checkpoints)
+            clock: self.clock,
+            ..Self::new(self.clock.at(now), self.writes_checkpoints)
         };
     }
 
+    /// Lets the time of leases run for `duration`, unless this is called again earlier.
+    pub(crate) fn run_clock_for(&mut self, now: Instant, duration: Duration) {
+        self.clock.run_for(now, duration);
+    }
+
     pub(crate) fn apply_change(&mut self, now: Instant, change: LeaseChange) {
+        let time = self.clock.at(now);
         match change {
             LeaseChange::Granted { id, ttl } => {
                 let ttl = seconds(ttl);
-                self.leases.insert(id, TimedLease::new(now, ttl, ttl, StoredTtl::Full));
-                self.set_timer(id, now);
+                self.leases.insert(id, TimedLease::new(time, ttl, ttl, StoredTtl::Full));
+                self.set_timer(id, time);
             }
             LeaseChange::Revoked { id, .. } => {
                 let lease = self.leases.remove(&id);
@@ -251,18 +270,18 @@ impl<A> Lessor<A> {
             // rebuilds them.
             LeaseChange::Replaced => self.demote(now),
             // A migrated lease has expired at etcd, so it may expire here too.
-            LeaseChange::Released { id } => self.end_hold(id, now),
-            // Migrated leases may expire from now on. Their TTLs start over, since etcd may have
+            LeaseChange::Released { id } => self.end_hold(id, time),
+            // Migrated leases may expire from time on. Their TTLs start over, since etcd may have
             // just renewed them.
             LeaseChange::HoldEnded => {
                 let mut held_ids = Vec::new();
                 for (id, lease) in self.leases.iter_mut().filter(|(_, lease)| lease.etcd_may_renew)
                 {
-                    lease.expires_at = now + lease.ttl;
+                    lease.expires_at = time + lease.ttl;
                     held_ids.push(*id);
                 }
                 for id in held_ids {
-                    self.end_hold(id, now);
+                    self.end_hold(id, time);
                 }
             }
         }
@@ -272,23 +291,24 @@ impl<A> Lessor<A> {
         self.is_revoking_paused = view.has_alarm(AlarmType::Corrupt);
     }
 
-    fn end_hold(&mut self, id: LeaseId, now: Instant) {
+    fn end_hold(&mut self, id: LeaseId, time: Instant) {
         if let Some(lease) = self.leases.get_mut(&id) {
             lease.etcd_may_renew = false;
-            self.set_timer(id, now);
+            self.set_timer(id, time);
         }
     }
 
     /// Renews a lease or reads its remaining TTL; `take_responses` returns the result. A quorum
     /// must have confirmed this member's leadership since `request` arrived.
     pub(crate) fn handle_request(&mut self, now: Instant, sender: A, request: LeaseRequest) {
+        let time = self.clock.at(now);
         let response = match request {
             _ if !self.leads() => Err(Unavailable::NoLeader),
             LeaseRequest::Remaining(id) => Ok(self.leases.get(&id).map(|lease| {
-                if self.is_revoking_paused && lease.has_expired(now) {
-                    -whole_seconds(now - lease.expires_at)
+                if self.is_revoking_paused && lease.has_expired(time) {
+                    -whole_seconds(time - lease.expires_at)
                 } else {
-                    whole_seconds(lease.expires_at.saturating_duration_since(now))
+                    whole_seconds(lease.expires_at.saturating_duration_since(time))
                 }
             })),
             LeaseRequest::Renew(id) => return self.renew(now, sender, id),
@@ -299,22 +319,23 @@ impl<A> Lessor<A> {
     /// Gives a lease its whole TTL again. If it has a checkpoint, the response waits briefly for
     /// that to be cleared.
     fn renew(&mut self, now: Instant, sender: A, id: LeaseId) {
+        let time = self.clock.at(now);
         // A renewal cannot wait for a revocation that may never come.
-        let is_lost = |lease: &TimedLease| self.is_revoking_paused && lease.has_expired(now);
+        let is_lost = |lease: &TimedLease| self.is_revoking_paused && lease.has_expired(time);
         let Some(lease) = self.leases.get_mut(&id).filter(|lease| !is_lost(lease)) else {
             self.responses.push((sender, Ok(None)));
             return;
         };
-        if lease.has_expired(now) {
+        if lease.has_expired(time) {
             // Respond to the renewal only after the lease's keys are deleted.
             self.waiting_renewals.entry(id).or_default().push(sender);
             return;
         }
         self.renewal_count += 1;
-        lease.expires_at = now + lease.ttl;
+        lease.expires_at = time + lease.ttl;
         lease.was_renewed = true;
         let TimedLease { stored_ttl, assured_ttl, is_clearing_late, .. } = *lease;
-        self.set_timer(id, now);
+        self.set_timer(id, time);
         if stored_ttl == StoredTtl::Full || is_clearing_late {
             self.responses.push((sender, Ok(Some(whole_seconds(assured_ttl)))));
             return;
@@ -343,17 +364,17 @@ impl<A> Lessor<A> {
                 if now < deadline {
                     return;
                 }
-                self.confirm_renewals(now, id);
+                self.confirm_renewals(self.clock.at(now), id);
             }
             self.renewal_deadlines.pop_front();
         }
     }
 
     /// Responds to the waiting renewals of a lease with the TTL that is assured now.
-    fn confirm_renewals(&mut self, now: Instant, id: LeaseId) {
+    fn confirm_renewals(&mut self, time: Instant, id: LeaseId) {
         // If the lease has expired meanwhile, a TTL would be a false promise. The renewals then
         // wait for the revocation.
-        if let Some(lease) = self.leases.get_mut(&id).filter(|lease| !lease.has_expired(now)) {
+        if let Some(lease) = self.leases.get_mut(&id).filter(|lease| !lease.has_expired(time)) {
             lease.is_clearing_late = lease.stored_ttl != StoredTtl::Full;
             let ttl = whole_seconds(lease.assured_ttl);
             self.respond_to_waiting_renewals(id, Ok(Some(ttl)));
@@ -374,7 +395,7 @@ impl<A> Lessor<A> {
     }
 
     /// Sets a lease's timer to its expiry or its next checkpoint, whichever is earlier.
-    fn set_timer(&mut self, id: LeaseId, now: Instant) {
+    fn set_timer(&mut self, id: LeaseId, time: Instant) {
         let rate_limit_interval =
             Duration::from_secs((self.leases.len() / LEASE_CHECKPOINTS_PER_SECOND) as u64);
         let Some(lease) = self.leases.get_mut(&id).filter(|lease| !lease.etcd_may_renew) else {
@@ -382,7 +403,7 @@ impl<A> Lessor<A> {
         };
         let checkpoint_interval =
             LEASE_CHECKPOINT_INTERVAL.max(lease.ttl / 10).max(rate_limit_interval);
-        let mut checkpoint_at = now + checkpoint_interval;
+        let mut checkpoint_at = time + checkpoint_interval;
         if lease.was_renewed {
             checkpoint_at = checkpoint_at.max(lease.expires_at - lease.ttl / 2);
         }
@@ -395,9 +416,10 @@ impl<A> Lessor<A> {
 
     /// Fires a bounded number of timers. Returns whether more may be due.
     pub(crate) fn fire_due_timers(&mut self, now: Instant) -> bool {
-        let nanos_since_tick = now.saturating_duration_since(self.tick_origin).as_nanos()
+        let time = self.clock.at(now);
+        let nanos_since_tick = time.saturating_duration_since(self.tick_origin).as_nanos()
             % TIMER_RESOLUTION.as_nanos();
-        let last_tick = now - Duration::from_nanos(nanos_since_tick as u64);
+        let last_tick = time - Duration::from_nanos(nanos_since_tick as u64);
         for _ in 0..LEASE_TIMERS_PER_PASS {
             let Some(&(_, id)) = self.timers.first().filter(|(fires_at, _)| *fires_at <= last_tick)
             else {
@@ -410,11 +432,11 @@ impl<A> Lessor<A> {
                 "invariant: a migrated lease has no timer while the former etcd cluster may renew it"
             );
             lease.timer_at = None;
-            if lease.expires_at <= now {
+            if lease.expires_at <= time {
                 self.to_revoke.push_back(id);
             } else {
                 self.to_checkpoint.push_back(id);
-                self.set_timer(id, now);
+                self.set_timer(id, time);
             }
         }
         true
@@ -456,13 +478,16 @@ impl<A> Lessor<A> {
         // granted again after it.
         let applied_index = view.applied().0;
         let mut batch = BatchBuilder::default();
-        let (cleared, checkpoints) = self.take_checkpoints(now);
+        let (cleared, checkpoints) = self.take_checkpoints(self.clock.at(now));
         if !checkpoints.is_empty() {
             let command = LeaseCheckpoints { as_of: applied_index, checkpoints };
             batch.append_command(&Command::LeaseCheckpoints(command));
         }
-        let expired =
-            if self.is_revoking_paused { Vec::new() } else { self.take_expired(now, view)? };
+        let expired = if self.is_revoking_paused {
+            Vec::new()
+        } else {
+            self.take_expired(self.clock.at(now), view)?
+        };
         if !expired.is_empty() {
             let leases = expired.iter().map(|id| id.0).collect();
             batch.append_command(&Command::LeaseExpiry(LeaseExpiry {
@@ -480,7 +505,7 @@ impl<A> Lessor<A> {
     /// Selects the TTL checkpoints for the next entry. Those that clear a stored TTL come first,
     /// because renewals wait for them. Returns the ids of the cleared leases, and all selected
     /// checkpoints.
-    fn take_checkpoints(&mut self, now: Instant) -> (Vec<LeaseId>, Vec<LeaseCheckpoint>) {
+    fn take_checkpoints(&mut self, time: Instant) -> (Vec<LeaseId>, Vec<LeaseCheckpoint>) {
         let mut cleared = Vec::new();
         let mut checkpoints = Vec::new();
         while checkpoints.len() < limits::LEASE_CHECKPOINTS_PER_ENTRY {
@@ -497,7 +522,7 @@ impl<A> Lessor<A> {
             }
             let Some(id) = self.to_checkpoint.pop_front() else { break };
             let Some(lease) = self.leases.get_mut(&id) else { continue };
-            let time_left = lease.expires_at.saturating_duration_since(now);
+            let time_left = lease.expires_at.saturating_duration_since(time);
             // Round up: under a new leader, the lease must not end earlier than here.
             let remaining_ttl = whole_seconds(time_left + Duration::from_nanos(999_999_999));
             let is_worth_storing = self.writes_checkpoints
@@ -516,7 +541,7 @@ impl<A> Lessor<A> {
 
     /// Takes the expired leases that the next entry revokes. Their number and keys are limited,
     /// since puts wait for that entry.
-    fn take_expired(&mut self, now: Instant, view: &View) -> Checked<Vec<LeaseId>> {
+    fn take_expired(&mut self, time: Instant, view: &View) -> Checked<Vec<LeaseId>> {
         let mut expired = Vec::new();
         let mut key_count = 0;
         while expired.len() < limits::LEASES_PER_EXPIRY && key_count < limits::LEASE_KEYS_PER_EXPIRY
@@ -524,7 +549,7 @@ impl<A> Lessor<A> {
             let Some(id) = self.to_revoke.pop_front() else { break };
             // Check the expiry again: the lease may have been revoked, and even granted anew, since
             // its timer fired.
-            if self.leases.get(&id).is_some_and(|lease| lease.expires_at <= now) {
+            if self.leases.get(&id).is_some_and(|lease| lease.expires_at <= time) {
                 key_count += view.count_attached(id, limits::LEASE_KEYS_PER_EXPIRY)?;
                 expired.push(id);
             }
@@ -535,7 +560,7 @@ impl<A> Lessor<A> {
     /// The batch in flight was applied.
     pub(crate) fn proposal_applied(&mut self, now: Instant) {
         let Some(ProposalInFlight { cleared, .. }) = self.in_flight.take() else { return };
-        self.end_clearing(now, cleared, Ok(()));
+        self.end_clearing(self.clock.at(now), cleared, Ok(()));
     }
 
     /// The batch in flight was refused or lost. Its expiries and clearings are retried.
@@ -545,14 +570,14 @@ impl<A> Lessor<A> {
         self.to_revoke.extend(expired);
         // Each lease is queued again when its timer next fires.
         self.to_checkpoint.clear();
-        self.end_clearing(now, cleared, Err(unavailable));
+        self.end_clearing(self.clock.at(now), cleared, Err(unavailable));
     }
 
     /// Records the `outcome` of clearing checkpoints, and responds to the renewals that waited for
     /// it.
     fn end_clearing(
         &mut self,
-        now: Instant,
+        time: Instant,
         cleared: Vec<LeaseId>,
         outcome: Result<(), Unavailable>,
     ) {
@@ -565,7 +590,7 @@ impl<A> Lessor<A> {
                         lease.stored_ttl = StoredTtl::Full;
                         lease.assured_ttl = lease.ttl;
                     }
-                    Err(unavailable) if lease.has_expired(now) => {
+                    Err(unavailable) if lease.has_expired(time) => {
                         lease.stored_ttl = StoredTtl::Partial;
                         self.respond_to_waiting_renewals(id, Err(unavailable));
                     }
@@ -574,7 +599,7 @@ impl<A> Lessor<A> {
                         self.checkpoints_to_clear.push_back(id);
                     }
                 }
-                self.confirm_renewals(now, id);
+                self.confirm_renewals(time, id);
             }
         }
     }

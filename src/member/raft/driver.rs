@@ -157,6 +157,8 @@ impl<D: Disk, P, R> Driver<D, P, R> {
             hard_state.commit = hard_state.commit.max(last_index);
         }
         let mut window = EntryWindow::new(checkpoint_index, store.term());
+        window.offer_earlier(&replay::terms_up_to(&entries, checkpoint_index)?);
+        window.awaits_earlier_entries = log.has_unread_segments();
         let committed = Index(hard_state.commit);
         let loaded_bytes = replay_log(
             &entries,
@@ -307,6 +309,9 @@ impl<D: Disk, P, R> Driver<D, P, R> {
     /// Sets the state of this member and of its peers, by which a leader chooses its successor.
     /// Call it before a tick.
     pub(crate) fn set_peer_survey(&mut self, survey: PeerSurvey) {
+        let declines = |peer: &ReachedPeer| peer.condition.is_some_and(|it| it.declines_snapshots);
+        let declining = survey.reached.iter().filter(|(_, peer)| declines(peer));
+        self.node.raw.mut_store().declining = declining.map(|(id, _)| id.0).collect();
         self.leadership.survey = survey;
     }
 

@@ -71,6 +71,11 @@ pub fn of_batch(index: u64, term: u64, batch: Bytes) -> Result<Entry, DecodeErro
     })
 }
 
+/// The term of an encoded entry.
+pub(super) fn term_of(mut payload: &[u8]) -> Option<u64> {
+    payload.try_get_u64_le().ok()
+}
+
 /// Encodes an entry's term, kind and context. The log writes the entry's data after this head, so
 /// the data need no copy.
 pub fn encode_head(entry: &Entry) -> Vec<u8> {

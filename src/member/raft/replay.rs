@@ -47,6 +47,39 @@ pub fn follows<D: ReadDisk>(entries: &LogEntries<'_, D>, store: &Store) -> Resul
     Ok(entries.last() >= applied)
 }
 
+/// The first index and the term of each run of equal terms among the entries up to `last`, of which
+/// the log may have none. Terms never decrease, so it reads only a few entries for each.
+pub(super) fn terms_up_to<D: ReadDisk>(
+    entries: &LogEntries<'_, D>,
+    last: Index,
+) -> Result<Vec<(u64, u64)>, Fatal> {
+    let term_at = |index| {
+        let mut term = 0;
+        for_each_entry(entries, index, index, |entry| {
+            term = entry.term;
+            Ok::<_, Fatal>(())
+        })
+        .map(|()| term)
+    };
+    let mut runs = Vec::new();
+    let mut next = entries.first();
+    while next <= last.0 {
+        let term = term_at(next)?;
+        runs.push((next, term));
+        let mut end = last.0 + 1;
+        next += 1;
+        while next < end {
+            let middle = next.midpoint(end);
+            if term_at(middle)? == term {
+                next = middle + 1;
+            } else {
+                end = middle;
+            }
+        }
+    }
+    Ok(runs)
+}
+
 /// Decodes the log's hard state, and raises its commit index and term to those of the store's last
 /// applied entry.
 ///

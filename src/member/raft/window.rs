@@ -31,6 +31,10 @@ pub(super) struct EntryWindow {
     /// Index, term and members of the snapshot for followers that need entries from before the
     /// window: the newest published view.
     snapshot: SnapshotMetadata,
+    /// The followers that get no snapshot for now.
+    pub(super) declining: Vec<u64>,
+    /// Older entries may still be found on disk, so it is too early to order a snapshot.
+    pub(super) awaits_earlier_entries: bool,
 }
 
 impl EntryWindow {
@@ -92,6 +96,19 @@ impl EntryWindow {
     /// A follower needs a snapshot unless it has the log up to this index.
     pub(super) fn last_unavailable(&self) -> Index {
         Index(self.earlier_terms.front().map_or(self.index_before_first, |(index, _)| *index))
+    }
+
+    /// Offers older entries from disk. `terms` has the first index and the term of each run of equal
+    /// terms, up to [`Self::last_unavailable`]. The oldest entry serves only as a predecessor.
+    pub(super) fn offer_earlier(&mut self, terms: &[(u64, u64)]) {
+        let known = self.last_unavailable().0;
+        for &run in terms.iter().rev().filter(|(index, _)| *index < known) {
+            self.earlier_terms.pop_front_if(|(_, term)| *term == run.1);
+            if self.earlier_terms.is_empty() && run.1 != self.term_before_first {
+                self.earlier_terms.push_front((self.index_before_first, self.term_before_first));
+            }
+            self.earlier_terms.push_front(run);
+        }
     }
 
     /// Stops offering the entries up to `last` from disk.
@@ -235,9 +252,10 @@ impl Storage for EntryWindow {
     }
 
     /// Returns only the snapshot's metadata: the caller of the driver transfers the data.
-    fn snapshot(&self, request_index: u64, _to: u64) -> raft::Result<Snapshot> {
+    fn snapshot(&self, request_index: u64, to: u64) -> raft::Result<Snapshot> {
         let metadata = &self.snapshot;
-        if metadata.index == 0 || metadata.index < request_index {
+        let must_wait = self.awaits_earlier_entries || self.declining.contains(&to);
+        if must_wait || metadata.index == 0 || metadata.index < request_index {
             return Err(StorageError::SnapshotTemporarilyUnavailable.into());
         }
         Ok(Snapshot { metadata: Some(metadata.clone()).into(), ..Snapshot::default() })
@@ -331,6 +349,16 @@ mod tests {
         assert_eq!(window.term(2).unwrap(), 1, "the base keeps its term");
         let old = window.entries(2, 4, None, context()).unwrap_err();
         assert_eq!(old, raft::Error::Store(StorageError::Compacted));
+    }
+
+    #[test]
+    fn earlier_entries_get_their_terms() {
+        let mut window = EntryWindow::new(Index(9), Term(4));
+        window.offer_earlier(&[(6, 2), (8, 3), (9, 4)]);
+        window.offer_earlier(&[(3, 1), (5, 2)]);
+        let terms: Vec<_> = (2..=9).map(|index| window.term(index).unwrap_or(0)).collect();
+        assert_eq!(terms, [0, 1, 1, 2, 2, 2, 3, 4]);
+        assert_eq!(window.first_index().unwrap(), 4);
     }
 
     #[test]

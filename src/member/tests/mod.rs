@@ -197,7 +197,7 @@ fn receive_snapshot(node: &mut Node, view: &View, is_for_repair: bool) {
     metadata.mut_conf_state().voters = vec![1, 2, 3];
     let mut export = view.export();
     let next = async |_| Ok(export.next_chunk().unwrap().map(Bytes::from));
-    let arrived = block_on(snapshots::receive(node.disk.clone(), message, next, |_, _| {}));
+    let arrived = block_on(snapshots::receive(node.disk.clone(), message, false, next, |_, _| {}));
     let arrived = block_on(arrived.unwrap().verify());
     node.receive(MemberEvent::SnapshotArrived(Box::new(arrived.unwrap())));
 }

@@ -38,8 +38,11 @@ impl Metrics {
     }
 
     pub fn calls_started(&self) -> u64 {
-        let shards = self.clients.calls.iter().filter_map(OnceLock::get);
-        shards.map(|calls| calls.started_in_all()).sum()
+        self.clients.call_counters().map(CallCounters::started_in_all).sum()
+    }
+
+    pub fn client_connections(&self) -> u64 {
+        self.clients.connections.load(Relaxed)
     }
 
     /// Adds the difference between two readings of a shard's network counters to the member's
@@ -58,6 +61,10 @@ impl ClientMetrics {
         Self { calls: (0..shards).map(|_| OnceLock::new()).collect(), ..Self::default() }
     }
 
+    pub(super) fn call_counters(&self) -> impl Iterator<Item = &CallCounters> + Clone {
+        self.calls.iter().filter_map(OnceLock::get).map(|calls| &**calls)
+    }
+
     pub(super) fn render(&self, page: &mut MetricsPage, is_extensive: bool) {
         let open = self.connections.load(Relaxed);
         page.gauge("urd_network_client_connections", "Open client connections.", open);
@@ -65,7 +72,7 @@ impl ClientMetrics {
         page.counter(name, "Bytes received from clients.", self.bytes_received.load(Relaxed));
         let name = "etcd_network_client_grpc_sent_bytes_total";
         page.counter(name, "Bytes sent to clients.", self.bytes_sent.load(Relaxed));
-        let shards = self.calls.iter().filter_map(OnceLock::get).map(|calls| &**calls);
+        let shards = self.call_counters();
         calls::render(page, shards.clone(), is_extensive);
         calls::render_requests(page, shards);
     }

@@ -65,10 +65,12 @@ impl DiskMetrics {
         let under_way = self.defragmentations_under_way.load(Relaxed);
         let help = "Whether a defragmentation is in progress.";
         page.gauge("etcd_disk_defrag_inflight", help, under_way);
-        let help = "Whether the disk has no space for the reserve, a checkpoint or the log. Requests \
+        let help = "Whether the disk has no space for the reserve, a checkpoint, a snapshot or the log. Requests \
              that add data fail if no majority of the voters has a reserve, and all writes fail \
              on this member if its log is full. Reads continue.";
         page.gauge("urd_disk_full", help, u8::from(published.is_disk_full));
+        let help = "Further disk space that this member needs to receive a snapshot.";
+        page.gauge("urd_disk_snapshot_missing_bytes", help, published.missing_snapshot_bytes);
         let help = "Whether this member cannot keep up with the cluster, and sends its clients to the others.";
         page.gauge("urd_sheds_clients", help, u8::from(published.sheds_clients));
         let help = "Whether most writes to a member's log take longer than a heartbeat interval. The leader shows all members.";

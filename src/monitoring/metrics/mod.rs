@@ -31,6 +31,7 @@ mod server;
 mod snapshots;
 mod stages;
 mod store;
+mod symptoms;
 mod v2;
 
 use std::sync::Arc;
@@ -39,8 +40,10 @@ use arc_swap::ArcSwap;
 use urd_api::conflicts::Conflicts;
 use urd_api::limits::ServiceLimits;
 use urd_api::scrubs::Scrubs;
+use urd_api::symptoms::SymptomLog;
 use urd_api::v2::V2Tally;
 use urd_base::identity::MemberIdentity;
+use urd_base::mutex::Mutex;
 use urd_base::progress::Operations;
 use urd_base::traffic::PeerTraffic;
 use urd_formats::archive::ArchiveStatus;
@@ -49,6 +52,7 @@ use urd_rpc::fair::MemoryBudget;
 
 pub use self::clients::ConnectionCounts;
 use self::page::MetricsPage;
+pub use self::process::open_descriptors;
 
 /// The member's counters.
 #[derive(Debug)]
@@ -71,6 +75,7 @@ pub struct Metrics {
     snapshots: snapshots::SnapshotMetrics,
     stages: stages::StageHistograms,
     store: store::StoreMetrics,
+    symptom_log: Mutex<SymptomLog>,
 }
 
 impl Metrics {
@@ -93,6 +98,7 @@ impl Metrics {
             snapshots: snapshots::SnapshotMetrics::default(),
             stages: stages::StageHistograms::default(),
             store: store::StoreMetrics::new(shards),
+            symptom_log: Mutex::default(),
         }
     }
 

@@ -89,7 +89,7 @@ fn boot_time_seconds() -> Option<u64> {
     stat.lines().find_map(|line| line.strip_prefix("btime ")?.trim().parse().ok())
 }
 
-fn open_descriptors() -> Option<u64> {
+pub fn open_descriptors() -> Option<u64> {
     // Since Linux 6.2 the size of `/proc/self/fd` is the number of open files. List it only on
     // older kernels: that is slow.
     match fs::metadata("/proc/self/fd").ok()?.len() {

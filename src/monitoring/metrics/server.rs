@@ -86,6 +86,8 @@ impl ServerMetrics {
         let help =
             "Protocol version that all members support. It is raised at the end of an upgrade.";
         page.gauge("urd_cluster_version", help, members.version());
+        let help = "Number of voting members in this member's list.";
+        page.gauge("urd_cluster_voters", help, members.voters().count());
         page.info("etcd_server_id", "This member's id.", &[("server_id", &identity.member)]);
         self.render_proposals(page, published);
         self.render_events(page);

@@ -81,11 +81,15 @@ impl Metrics {
 }
 
 impl StageHistograms {
+    pub(super) fn by_name(&self) -> impl Iterator<Item = (&'static str, &Histogram<24>)> {
+        STAGE_NAMES.into_iter().zip(&self.by_stage)
+    }
+
     pub(super) fn render(&self, page: &mut MetricsPage) {
         let help = "Time that writes from this member's clients spend in each stage.";
         page.begin_metric("urd_put_stage_duration_seconds", help, "histogram");
-        for (stage, durations) in STAGE_NAMES.iter().zip(&self.by_stage) {
-            page.histogram_series(durations, &[("stage", stage)]);
+        for (stage, durations) in self.by_name() {
+            page.histogram_series(durations, &[("stage", &stage)]);
         }
     }
 }

@@ -20,6 +20,7 @@ use urd_base::{io_scheduler, random};
 use urd_config::Config;
 use urd_member::raft::message::snapshot_message;
 use urd_member::repair::RepairCause;
+use urd_member::snapshots::ReceiveError;
 use urd_member::{MemberEvent, PeerEvent, snapshots};
 use urd_peer::{PeerTransport, SnapshotError, SnapshotReader};
 use urd_runtime as runtime;
@@ -94,7 +95,14 @@ impl SnapshotReceiver {
             let started_at = Instant::now();
             let received = match message {
                 Err(malformed) => Err(format!("malformed announcement: {malformed}")),
-                Ok(message) => self.write_and_install(message, &mut reader).await,
+                Ok(message) => {
+                    self.write_and_install(message, &mut reader).await.map_err(|error| {
+                        if let ReceiveError::NoSpace(shortage) = error {
+                            self.inbox.push(MemberEvent::SnapshotLackedSpace(shortage));
+                        }
+                        error.to_string()
+                    })
+                }
             };
             drop(receive_guard);
             match &received {
@@ -119,7 +127,7 @@ impl SnapshotReceiver {
         &self,
         message: Message,
         reader: &mut SnapshotReader,
-    ) -> Result<(), String> {
+    ) -> Result<(), ReceiveError> {
         let started_at = Instant::now();
         let mut waited = Duration::ZERO;
         let kind = OperationKind::SnapshotReceive(MemberId(message.from));
@@ -133,7 +141,10 @@ impl SnapshotReceiver {
             chunk.inspect(|chunk| tracker.count_chunk(chunk.as_deref()))
         };
         let progress = |done, total| tracker.correct(done, total);
-        let received = snapshots::receive(self.disk.clone(), message, next_chunk, progress).await?;
+        let has_lacked_space = self.shared.publication.load().missing_snapshot_bytes > 0;
+        let received =
+            snapshots::receive(self.disk.clone(), message, has_lacked_space, next_chunk, progress)
+                .await?;
         let arrived = reader.keep_alive_during(received.verify()).await?;
         let own = self.shared.publication.load().view.members().recorded().clone();
         let arrived =
@@ -143,7 +154,7 @@ impl SnapshotReceiver {
         let former_sender = self.inbox.snapshot_outcome.replace(Some(sender));
         debug_assert!(former_sender.is_none(), "invariant: the member gets one snapshot at a time");
         self.inbox.push(MemberEvent::SnapshotArrived(Box::new(arrived)));
-        outcome.await.unwrap_or_else(|_| Err("this member is stopping".to_owned()))
+        Ok(outcome.await.unwrap_or_else(|_| Err("this member is stopping".to_owned()))?)
     }
 }
 

@@ -10,8 +10,8 @@ use bytes::Bytes;
 use futures_util::future::{join, join_all};
 use prost::Message as _;
 use urd_api::member_report::{
-    HealthReport, LinkReport, MemberReport, ReportRequest, Reported, UpkeepReport,
-    operation_message,
+    ConnectionsReport, HealthReport, LinkReport, MemberReport, ReportRequest, Reported,
+    UpkeepReport, operation_message,
 };
 use urd_base::diagnosis;
 use urd_base::ids::MemberId;
@@ -19,6 +19,7 @@ use urd_base::link::LinkFailure;
 use urd_base::traffic::PeerTraffic;
 use urd_client::tls;
 use urd_member::peer_request::PeerRequestKind;
+use urd_monitoring::metrics::open_descriptors;
 use urd_peer::PeerTransport;
 use urd_runtime as runtime;
 use urd_shard::MemberShared;
@@ -45,6 +46,13 @@ pub async fn run(shared: Arc<MemberShared>, transport: Rc<PeerTransport>) {
         if shared.console.member_reports.is_wanted.swap(false, Relaxed) {
             refresh(&shared, &transport).await;
         }
+    }
+}
+
+pub async fn record_symptoms(shared: Arc<MemberShared>) {
+    loop {
+        runtime::tick(urd_api::symptoms::INTERVAL).await;
+        shared.metrics.record_symptoms();
     }
 }
 
@@ -194,6 +202,16 @@ fn health_report(shared: &MemberShared) -> HealthReport {
         awaits_checkpoint: published.awaits_checkpoint && !published.is_disk_full,
         source_fault: shared.migration.source_fault(Instant::now()).map(Into::into),
         archive_needs_name: metrics.archive.needs_name.load(Relaxed),
+        missing_snapshot_bytes: published.missing_snapshot_bytes,
+        symptoms: metrics.symptoms(),
+        connections: Some(ConnectionsReport {
+            clients: metrics.client_connections(),
+            descriptors: open_descriptors().unwrap_or(0),
+            descriptors_max: urd_net::descriptors_max().unwrap_or(0),
+            lacks_descriptors: urd_net::connections_await_descriptors(),
+            lacks_memory: urd_net::connections_await_memory(),
+        }),
+        token_probe: shared.access.token_probe(),
     }
 }
 

@@ -51,6 +51,7 @@ pub fn reporting_tasks(shared: &Arc<MemberShared>, transport: &Rc<PeerTransport>
     if shared.limits.console {
         runtime::spawn_local(sampling::run(Arc::clone(shared), Rc::clone(transport))).detach();
     }
+    runtime::spawn_local(member_reports::record_symptoms(Arc::clone(shared))).detach();
     runtime::spawn_local(warnings::run(Arc::clone(shared), Rc::clone(transport))).detach();
     runtime::spawn_local(member_reports::run_link_tests(Arc::clone(shared), Rc::clone(transport)))
         .detach();

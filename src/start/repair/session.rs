@@ -449,7 +449,7 @@ impl RepairServices for RepairPeers {
                 chunk.inspect(|chunk| tracker.count_chunk(chunk.as_deref()))
             };
             let received =
-                snapshots::receive(self.disk.clone(), message, next_chunk, progress).await?;
+                snapshots::receive(self.disk.clone(), message, false, next_chunk, progress).await?;
             let arrived = reader.keep_alive_during(received.verify()).await?;
             let saving = kept_files::save_if_in_doubt(&self.config, &self.recorded, arrived);
             reader.keep_alive_during(saving).await

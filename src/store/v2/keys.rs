@@ -58,7 +58,7 @@ pub(super) fn is_within(key: &[u8], above: &[u8]) -> bool {
     key.strip_prefix(above).is_some_and(|rest| rest.first() == Some(&SEPARATOR))
 }
 
-pub(super) fn parse_node_path(key: &[u8]) -> Option<String> {
+pub(crate) fn parse_node_path(key: &[u8]) -> Option<String> {
     decode_path(key.strip_prefix(&[V2_NODE])?)
 }
 

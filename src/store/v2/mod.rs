@@ -39,6 +39,7 @@ pub use event::{EventAction, EventNode, Outcome, V2Event};
 pub use get::V2Listing;
 pub use history::{EventSearch, FoundEvent, Interest};
 pub use import::V2Importer;
+pub(crate) use keys::parse_node_path;
 pub use meta::{Counts, OutcomeCounts};
 pub use path::V2Path;
 pub use request::{Expiry, V2Request, WriteAction};

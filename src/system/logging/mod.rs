@@ -12,6 +12,7 @@
 //! because an HTTP/2 library logs every frame at the level `debug`.
 
 mod file;
+mod journal;
 mod line;
 mod sink;
 #[cfg(test)]
@@ -34,6 +35,7 @@ use urd_base::ownership;
 use urd_config::log::{Level, LogFormat, LoggingOptions, Output, Rotation};
 
 use self::file::LogFile;
+use self::journal::Journal;
 use self::line::LineLayer;
 pub use self::line::{FATAL, timestamp};
 pub use self::sink::Sink;
@@ -101,6 +103,8 @@ fn open_output(
     rotation: Option<&Rotation>,
 ) -> Result<Box<dyn io::Write + Send>, LogError> {
     Ok(match output {
+        Output::Journal => Box::new(Journal::new()),
+        Output::Stderr if journal::has_stderr() => Box::new(Journal::of_stderr()),
         Output::Stderr => Box::new(io::stderr()),
         Output::Stdout => Box::new(io::stdout()),
         Output::File(path) => {

@@ -253,7 +253,7 @@ fn levels_and_outputs_have_etcds_names() {
         "unknown log format: xml, supported values json, console"
     );
     assert_eq!(Output::from("default"), Output::Stderr);
-    assert_eq!(Output::from("systemd/journal"), Output::Stderr);
+    assert_eq!(Output::from("systemd/journal"), Output::Journal);
     assert_eq!(Output::from("stdout"), Output::Stdout);
     assert_eq!(Output::from("/var/log/urd"), Output::File("/var/log/urd".into()));
 }

@@ -11,6 +11,13 @@ pub fn escaped(name: &[u8]) -> String {
     }
 }
 
+/// `text` with its control characters escaped, for a name that another machine has chosen.
+pub fn printable(text: &str) -> String {
+    let escape =
+        |it: char| if it.is_control() { it.escape_default().to_string() } else { it.into() };
+    text.chars().map(escape).collect()
+}
+
 /// Aligns all columns to the right, except for the last one, which may be of any length.
 pub fn aligned<const N: usize>(
     headings: [&str; N],
@@ -38,5 +45,6 @@ mod tests {
         assert_eq!(escaped("/städte/".as_bytes()), "/städte/");
         assert_eq!(escaped(b"\x1b[2J\n\xff"), r#""\x1b[2J\n\xff""#);
         assert_eq!(escaped(b""), r#""""#);
+        assert_eq!(printable("köln 1\x1b[2J\n"), r"köln 1\u{1b}[2J\n");
     }
 }

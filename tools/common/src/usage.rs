@@ -7,7 +7,7 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use serde_json::{Value, json};
 use urd_base::limits::USAGE_ROWS_MAX;
 use urd_base::size::show_size;
-use urd_proto::urdpb::{UsageRequest, UsageResponse, UsageRow};
+use urd_proto::urdpb::{QuotaUsage, UsageRequest, UsageResponse, UsageRow};
 
 use crate::columns::{aligned, escaped};
 
@@ -35,7 +35,9 @@ pub fn text(usage: &UsageResponse) -> String {
     let total =
         usage.total.iter().map(|row| (row, format!("total at revision {}", usage.revision)));
     let prefixes = usage.prefixes.iter().map(|row| (row, escaped(&row.name)));
-    let rows = total.chain(prefixes).map(|(row, name)| {
+    let rest = unlisted(usage);
+    let rest = rest.iter().map(|row| (row, "(all other keys)".to_owned()));
+    let rows = total.chain(prefixes).chain(rest).map(|(row, name)| {
         [row.keys.to_string(), show_size(row.live_bytes), show_size(row.history_bytes), name]
     });
     let mut text = aligned(["KEYS", "LIVE", "HISTORY", "PREFIX"], rows);
@@ -54,7 +56,44 @@ pub fn text(usage: &UsageResponse) -> String {
         text += "\n";
         text += &aligned(["VERSIONS", "LIVE", "HISTORY", title], rows);
     }
+    if let Some((total, quota)) = usage.total.as_ref().zip(usage.quota.as_ref()) {
+        text += "\n";
+        text += &quota_text(total.live_bytes + total.history_bytes, quota);
+    }
     text
+}
+
+/// The keys that are in no listed prefix. `None` if those are none or all.
+fn unlisted(usage: &UsageResponse) -> Option<UsageRow> {
+    let includes = |outer: &UsageRow, inner: &UsageRow| {
+        outer.name.ends_with(b"/")
+            && inner.name != outer.name
+            && inner.name.starts_with(&outer.name)
+    };
+    let listed = &usage.prefixes;
+    let mut rest = usage.total.clone().filter(|_| !listed.is_empty())?;
+    for row in listed.iter().filter(|row| !listed.iter().any(|outer| includes(outer, row))) {
+        rest.keys = rest.keys.saturating_sub(row.keys);
+        rest.live_bytes = rest.live_bytes.saturating_sub(row.live_bytes);
+        rest.history_bytes = rest.history_bytes.saturating_sub(row.history_bytes);
+    }
+    Some(rest).filter(|it| it.live_bytes + it.history_bytes > 0)
+}
+
+fn quota_text(key_bytes: u64, quota: &QuotaUsage) -> String {
+    let QuotaUsage { v2_key_bytes, v2_history_bytes, other_bytes, .. } = *quota;
+    let mut rows = vec![
+        (key_bytes + v2_key_bytes + v2_history_bytes + other_bytes, "total".to_owned()),
+        (key_bytes, "v3 keys and their history".to_owned()),
+        (v2_key_bytes, "v2 keys".to_owned()),
+    ];
+    rows.extend(
+        quota.v2_directories.iter().map(|it| (it.live_bytes, format!("  {}", escaped(&it.name)))),
+    );
+    rows.push((v2_history_bytes, "v2 history (--v2-history)".to_owned()));
+    rows.push((other_bytes, "leases, users and members".to_owned()));
+    let rows = rows.into_iter().filter(|(bytes, _)| *bytes > 0);
+    aligned(["SIZE", "COUNTED BY THE QUOTA"], rows.map(|(bytes, what)| [show_size(bytes), what]))
 }
 
 /// Each name is there as text, and in base64 because a key may have any bytes.
@@ -77,5 +116,11 @@ pub fn json(usage: &UsageResponse) -> Value {
         "omitted_prefixes": usage.omitted_prefixes,
         "largest_keys": rows(&usage.largest_keys),
         "most_rewritten_keys": rows(&usage.most_rewritten_keys),
+        "quota": usage.quota.as_ref().map(|quota| json!({
+            "v2_key_bytes": quota.v2_key_bytes,
+            "v2_directories": rows(&quota.v2_directories),
+            "v2_history_bytes": quota.v2_history_bytes,
+            "other_bytes": quota.other_bytes,
+        })),
     })
 }

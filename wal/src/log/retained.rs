@@ -1,22 +1,23 @@
 //! Keeps trimmed entries readable, for members that lag.
 //!
 //! Their segments leave the log as spares, which are removed once their entries are released.
-//! Recovery ignores spares, so retained entries can neither slow down nor prevent a restart, and
-//! they do not survive one.
+//! Recovery reads no spares, so retained entries can neither slow down nor prevent a restart. They
+//! are [found again](super::earlier) afterwards.
 
 use std::collections::VecDeque;
 use std::ops::Range;
 
 use super::Log;
+use super::earlier::UnreadSegments;
 use super::read::verified_payload;
 use crate::disk::Disk;
 use crate::error::{ReadError, file_error};
-use crate::format::SegmentHeader;
+use crate::format::{SegmentHeader, SegmentId};
 use crate::index::{EntryLocation, EntryLocations};
-use crate::segment::{self, Trimmed};
+use crate::segment::{self, SegmentOrigin, Trimmed};
 
 /// Retention leaves space for this many segments, and then takes half of the rest at most.
-const FREE_SEGMENTS_MIN: u64 = 4;
+pub(super) const FREE_SEGMENTS_MIN: u64 = 4;
 
 /// Which trimmed entries a log retains. Beyond a limit, the oldest are released.
 #[derive(Clone, Copy, Debug, Default)]
@@ -33,10 +34,11 @@ pub(super) struct Retained {
     locations: EntryLocations,
     payload_bytes: u64,
     segments: VecDeque<Trimmed>,
+    pub(super) unread: UnreadSegments,
     /// Measured at the opening, for each new segment, and after each [`Log::retain`] that leaves files.
     pub(super) free_bytes: u64,
     pub(super) needs_free_bytes: bool,
-    pub(super) released: Vec<Trimmed>,
+    pub(super) released: Vec<SegmentId>,
 }
 
 impl Retained {
@@ -52,7 +54,34 @@ impl Retained {
             assert!(self.locations.put(index, location), "invariant: no entry is skipped");
             self.payload_bytes += u64::from(location.bytes);
         }
+        if first > log.first() {
+            self.release_unread();
+        }
         self.release_surplus();
+    }
+
+    /// Adds the segment before the oldest one. `locations` end just before the entry `next`, which
+    /// was the first.
+    pub(super) fn prepend(
+        &mut self,
+        header: SegmentHeader,
+        next: u64,
+        locations: &[EntryLocation],
+    ) {
+        if self.oldest().is_none() {
+            self.locations.restart(next - 1);
+        }
+        for location in locations.iter().rev() {
+            self.locations.prepend(*location);
+            self.payload_bytes += u64::from(location.bytes);
+        }
+        let origin = SegmentOrigin::EarlierProcess;
+        self.segments.push_front(Trimmed { header, origin, is_retained: true });
+        self.release_surplus();
+    }
+
+    pub(super) fn release_unread(&mut self) {
+        self.released.extend(self.unread.take_all());
     }
 
     /// Takes a trimmed segment if it may have retained entries.
@@ -65,7 +94,7 @@ impl Retained {
     pub(super) fn release_all(&mut self) {
         self.locations = EntryLocations::default();
         self.payload_bytes = 0;
-        self.released.extend(self.segments.drain(..));
+        self.released.extend(self.segments.drain(..).map(|it| it.header.id));
     }
 
     fn release_surplus(&mut self) {
@@ -79,7 +108,7 @@ impl Retained {
             while let Some(unused) = self.segments.pop_front_if(|it| it.header.id < oldest.segment)
             {
                 used_bytes -= u64::from(unused.header.bytes);
-                self.released.push(unused);
+                self.released.push(unused.header.id);
             }
             if self.locations.first() >= first_needed
                 && self.payload_bytes <= payload_bytes
@@ -89,6 +118,7 @@ impl Retained {
             }
             self.locations.trim(self.locations.first() + 1);
             self.payload_bytes -= u64::from(oldest.bytes);
+            self.release_unread();
         }
         self.release_all();
     }
@@ -108,6 +138,9 @@ impl<D: Disk> Log<D> {
     pub fn retain(&mut self, limits: RetentionLimits) {
         self.retained.limits = limits;
         self.retained.release_surplus();
+        if limits.first_needed >= self.first_retained() || limits.file_bytes == 0 {
+            self.retained.release_unread();
+        }
         self.retained.needs_free_bytes = !self.retained.segments.is_empty();
     }
 

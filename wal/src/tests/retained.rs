@@ -77,6 +77,57 @@ fn damage_to_retained_entries_fails_their_reads_but_no_restart() {
     assert_eq!(readable(&log), [20]);
 
     let restarted = disk.copy();
-    assert_eq!(readable(&open(&restarted).0), [20]);
+    let mut log = reopen(&restarted, FROM_THIRD).0;
+    assert_eq!(readable(&log), [20]);
+    prepare(&mut log);
     assert!(spares(&restarted).is_empty());
+}
+
+/// Opens the log, and reads all earlier segments. Also returns how many there were.
+fn reopen(disk: &MemoryDisk, limits: RetentionLimits) -> (Log<MemoryDisk>, usize) {
+    let (mut log, _) = open(disk);
+    let mut reads = 0;
+    log.retain(limits);
+    while let Some(read) = log.read_earlier_segment(|_| Some(1)) {
+        log.retain_earlier_segment(block_on(read));
+        log.retain(limits);
+        reads += 1;
+    }
+    assert!(!log.has_unread_segments());
+    (log, reads)
+}
+
+#[test]
+fn a_restart_reads_only_the_retained_segments_that_are_needed() {
+    let disk = MemoryDisk::new(BLOCK);
+    let _log = trimmed_log(&disk, FROM_THIRD);
+    for first_needed in [3, 17, 20] {
+        let restarted = disk.copy();
+        let (mut log, reads) = reopen(&restarted, RetentionLimits { first_needed, ..FROM_THIRD });
+        assert_eq!(readable(&log), Vec::from_iter(first_needed..=20));
+        prepare(&mut log);
+        let needed = 20 - first_needed as usize;
+        assert_eq!((reads, spares(&restarted).len()), (needed, needed));
+    }
+}
+
+#[test]
+fn a_restart_finds_no_entries_that_were_replaced_or_dropped() {
+    let disk = MemoryDisk::new(BLOCK);
+    let mut log = trimmed_log(&disk, FROM_THIRD);
+    for (index, version) in [(21, 0), (22, 0), (21, 1), (22, 1), (23, 1)] {
+        append(&mut log, index, index + 1, version, 9000);
+        prepare(&mut log);
+    }
+    log.trim_prefix(23);
+    prepare(&mut log);
+    let read = |log: &Log<MemoryDisk>| {
+        [20, 21, 22].map(|index| block_on(log.read_in_background(index..24, 1)).ok())
+    };
+    assert!(read(&log).iter().all(Option::is_some));
+    assert_eq!(read(&reopen(&disk.copy(), FROM_THIRD).0), read(&log));
+
+    log.restart(22);
+    append(&mut log, 23, 24, 2, 9000);
+    assert_eq!(read(&reopen(&disk.copy(), FROM_THIRD).0), [None, None, None]);
 }

@@ -34,6 +34,8 @@ pub(super) enum RejoinPolicy {
 pub(super) struct JoinFacts {
     pub(super) id_use: IdUse,
     pub(super) policy: RejoinPolicy,
+    /// The directory has a backup, from which the cluster was restored too.
+    pub(super) is_restored: bool,
     /// The cluster version can write directory ids to the log.
     pub(super) records_directories: bool,
     /// The cluster version shuts out a directory once it knows its [`DirectoryId::successor`].
@@ -51,6 +53,8 @@ pub(super) enum JoinPlan {
     RecordDirectory,
     ReplaceMember,
     WaitForVoters,
+    /// The other members may be about to be restored again too.
+    WaitForRestores,
     RefuseUsedId,
     RefuseUnlisted,
 }
@@ -70,6 +74,7 @@ impl JoinFacts {
             (InterruptedJoin(former), _) => StartOverAs(former),
             (InterruptedJoinWhileVotersLag | OtherDirectory, Automatic) => ReplaceMember,
             (InterruptedJoinWhileVotersLag, Manual | AutomaticWithFixedId) => WaitForVoters,
+            (OtherDirectory, _) if self.is_restored => WaitForRestores,
             (OtherDirectory, Manual | AutomaticWithFixedId) => RefuseUsedId,
             // An earlier release replaces a member in two entries, and may have only removed this
             // one so far.
@@ -100,12 +105,13 @@ mod tests {
             OtherDirectory,
         ] {
             for policy in [Manual, Automatic, AutomaticWithFixedId] {
-                for bits in 0..8 {
-                    let [records_directories, has_successors, has_leader] =
-                        [1, 2, 4].map(|bit| bits & bit != 0);
+                for bits in 0..16 {
+                    let [records_directories, has_successors, has_leader, is_restored] =
+                        [1, 2, 4, 8].map(|bit| bits & bit != 0);
                     let facts = JoinFacts {
                         id_use,
                         policy,
+                        is_restored,
                         records_directories,
                         has_successors,
                         has_leader,
@@ -131,7 +137,8 @@ mod tests {
             }
             ReplaceMember => may_replace && !seems_free,
             WaitForVoters => !may_replace && id_use == InterruptedJoinWhileVotersLag,
-            RefuseUsedId => !may_replace && id_use == OtherDirectory,
+            WaitForRestores => !may_replace && id_use == OtherDirectory && facts.is_restored,
+            RefuseUsedId => !may_replace && id_use == OtherDirectory && !facts.is_restored,
             RefuseUnlisted => !may_replace && id_use == NotListed,
         }
     }

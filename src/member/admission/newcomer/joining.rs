@@ -11,31 +11,19 @@ use super::repeated_join::Forgetting;
 use super::wait::{Absence, Wait};
 use super::{Admitted, Newcomer, NewcomerRole, NewcomerStep};
 use crate::admission::handshake_identity::{describe_log, may_be_same_log};
-use crate::admission::messages::RunningMember;
+use crate::admission::messages::{BootstrapPeer, RunningMember};
 use crate::admission::rejoin::{RejoinRequest, find_by_peer_urls};
 
 impl Newcomer {
     /// If there is a reason, the caller treats `member` as if it had not responded.
     pub(super) fn reason_not_to_join(&self, member: &RunningMember) -> Option<Absence> {
-        let own_identity = self.plan.identity;
         if self.cluster().is_some_and(|cluster| cluster != member.cluster) {
             return Some(Absence::ClusterMismatch(member.cluster));
         }
-        // An empty directory fits any log. A restored one fits only a log that began with the same
-        // data, and in which this member has had no other directory.
+        // An empty directory fits any log, and a restored one only a log that began with its data.
         self.record.restored_from?;
-        let has_same_data =
-            member.bootstrap.as_ref().is_some_and(|it| self.record.has_first_data_of(it));
-        let knows_other_directory = member
-            .handshake_identity
-            .directory_ids
-            .get(&own_identity.member)
-            .is_some_and(|it| *it != self.record.directory_id);
-        if has_same_data {
-            const REMEDY: &str = "it knows this member with a different data directory. Move this one away, and \
-                 replace the member with `member remove` and `member add`; or stop all members, \
-                 and restore them all again";
-            return knows_other_directory.then(|| Absence::Other(REMEDY.to_owned()));
+        if member.bootstrap.as_ref().is_some_and(|it| self.record.has_first_data_of(it)) {
+            return None;
         }
         let log = describe_log(member.handshake_identity.log);
         Some(Absence::Other(format!(
@@ -46,10 +34,12 @@ impl Newcomer {
 
     /// Takes the id that the `running` members list for this process, unless that id has run on
     /// another directory, whose votes and entries are lost. In that case the process is refused or,
-    /// with `--auto-rejoin`, asks the leader to replace the member.
+    /// with `--auto-rejoin`, asks the leader to replace the member. `waiting` are the peers that
+    /// have responded, but are not admitted yet.
     pub(super) fn join(
         &mut self,
         running: Vec<RunningMember>,
+        waiting: &[BootstrapPeer],
         find_own_id: impl FnOnce(&RunningMember) -> Option<MemberId>,
     ) -> NewcomerStep {
         let Some(members) = members_of_joinable_log(running) else {
@@ -65,12 +55,13 @@ impl Newcomer {
         let version = Version(most_advanced.version);
         let facts = JoinFacts {
             id_use: own_member
-                .map_or(IdUse::NotListed, |own| self.id_use(own, most_advanced, &members)),
+                .map_or(IdUse::NotListed, |own| self.id_use(own, most_advanced, &members, waiting)),
             policy: match (self.plan.rejoins, self.record.restored_from) {
                 (false, _) => RejoinPolicy::Manual,
                 (true, None) => RejoinPolicy::Automatic,
                 (true, Some(_)) => RejoinPolicy::AutomaticWithFixedId,
             },
+            is_restored: self.record.restored_from.is_some(),
             records_directories: version.has(Feature::Histories),
             has_successors: version.has(Feature::RepeatedJoins),
             has_leader: members.iter().any(|it| it.has_leader),
@@ -90,6 +81,7 @@ impl Newcomer {
             ),
             JoinPlan::ReplaceMember => self.request_rejoin(most_advanced, request),
             JoinPlan::WaitForVoters => NewcomerStep::Wait(Wait::LaggingVoters),
+            JoinPlan::WaitForRestores => NewcomerStep::Wait(Wait::RepeatedRestore),
             JoinPlan::RefuseUsedId => NewcomerStep::KnownWithOtherDirectory(id),
             JoinPlan::RefuseUnlisted => NewcomerStep::NotInCluster(Box::new(most_advanced.clone())),
         }
@@ -102,6 +94,7 @@ impl Newcomer {
         own: &Member,
         most_advanced: &RunningMember,
         members: &[RunningMember],
+        waiting: &[BootstrapPeer],
     ) -> IdUse {
         let id = MemberId(own.id);
         let this = self.record.directory_id;
@@ -112,8 +105,8 @@ impl Newcomer {
             members.iter().find_map(|it| it.bootstrap.as_ref()?.directory_ids.get(&id).copied());
         match (newest, at_bootstrap) {
             (Some(_), _) if known.all(|it| it == this) => IdUse::ThisDirectory,
-            (Some(_), Some(_)) => IdUse::OtherDirectory,
-            (Some(former), None) => match self.repeated_join.judge(own, most_advanced, members) {
+            (Some(_), Some(_)) if self.record.restored_from.is_none() => IdUse::OtherDirectory,
+            (Some(former), _) => match self.repeated_join.judge(own, most_advanced, members) {
                 Forgetting::Safe => IdUse::InterruptedJoin(former),
                 Forgetting::Later => IdUse::InterruptedJoinWhileVotersLag,
                 Forgetting::Unsafe => IdUse::OtherDirectory,
@@ -121,10 +114,34 @@ impl Newcomer {
             // An earlier release records no directory ids, so `has_run` is the fallback.
             (None, _) if has_run(own) => IdUse::OtherDirectory,
             (None, Some(first)) if first == this => IdUse::ThisDirectory,
+            (None, Some(_)) if self.are_others_restored_again(most_advanced, members, waiting) => {
+                IdUse::Never
+            }
             (None, Some(_)) if !was_in_no_quorum(most_advanced, members) => IdUse::OtherDirectory,
             (None, _) if all_other_voters_respond(id, most_advanced, members) => IdUse::Never,
             (None, _) => IdUse::UnknownWhileVotersAreSilent,
         }
+    }
+
+    /// Whether the `running` members have never had a leader, and all other voters have been
+    /// restored from the same backup since. Their former directories may have been a quorum, but the
+    /// operator has discarded each of them. An empty directory proves no such intent, because its
+    /// volume may only be missing.
+    fn are_others_restored_again(
+        &self,
+        most_advanced: &RunningMember,
+        running: &[RunningMember],
+        waiting: &[BootstrapPeer],
+    ) -> bool {
+        let backup = self.record.restored_from;
+        let is_accounted_for = |id: MemberId| {
+            id == self.plan.identity.member
+                || running.iter().any(|it| it.member == id)
+                || waiting.iter().any(|it| it.id() == id && it.restored_from == backup)
+        };
+        backup.is_some()
+            && !running.iter().any(RunningMember::has_had_leader)
+            && most_advanced.members.iter().all(|voter| is_accounted_for(MemberId(voter.id)))
     }
 
     fn own_initial_member(&self) -> Option<&InitialMember> {

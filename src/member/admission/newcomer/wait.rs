@@ -27,6 +27,8 @@ pub enum Wait {
     ClusterUnreachable,
     /// A quorum may still depend on a former directory of this member.
     LaggingVoters,
+    /// This member was restored again, and its former directory may have been in a quorum.
+    RepeatedRestore,
 }
 
 /// Why a peer does not take part in the bootstrap.
@@ -80,6 +82,11 @@ impl fmt::Display for Wait {
             Self::LaggingVoters => f.write_str(
                 "this member has begun to join with another data directory, and can start over once the other voters have \
                  caught up with a leader. If they cannot, replace it with `member remove` and `member add`",
+            ),
+            Self::RepeatedRestore => f.write_str(
+                "the cluster knows this member with a different data directory. If it has never had a leader, start all \
+                 other members, and restore those again that have no data. If it has a quorum, move this directory away, and \
+                 replace the member with `member remove` and `member add`. Otherwise stop all members, and restore them all again",
             ),
             Self::Snapshot => f.write_str("the members that respond have no data yet"),
         }

@@ -2,6 +2,7 @@
 //!
 //! The leader knows what each follower needs, and tells the others, since any of them may lead
 //! next. Once a limit takes an entry that a follower needs, nothing more is kept for that follower.
+//! After a restart, the retained segments are read again in the background, the newest first.
 
 use std::collections::BTreeMap;
 
@@ -10,9 +11,10 @@ use raft::{ProgressState, StateRole};
 use urd_base::coverage::RarePath;
 use urd_base::ids::{Index, MemberId};
 use urd_base::limits;
-use urd_wal::RetentionLimits;
 use urd_wal::disk::Disk;
+use urd_wal::{EarlierSegment, RetentionLimits};
 
+use super::super::entry;
 use super::super::options::{CatchUpLimits, DriverOptions};
 use super::node::RaftNode;
 use super::state::AppliedState;
@@ -113,7 +115,9 @@ impl Retention {
     }
 
     fn update_needed(&mut self, node: &RaftNode) {
-        let last_unavailable = node.raw.store().last_unavailable();
+        let window = node.raw.store();
+        let last_unavailable =
+            if window.awaits_earlier_entries { Index(0) } else { window.last_unavailable() };
         if node.raw.raft.state != StateRole::Leader {
             self.inherited = self.needed_after.max(last_unavailable);
             return;
@@ -156,6 +160,26 @@ impl Retention {
 }
 
 impl<D: Disk, P, R> Driver<D, P, R> {
+    /// Reads a segment that was retained before the restart, for [`Self::offer_earlier_segment`].
+    /// Usually none is needed, which only a leader can tell.
+    pub(crate) fn read_earlier_segment(
+        &mut self,
+    ) -> Option<impl Future<Output = EarlierSegment> + use<D, P, R>> {
+        self.node.leader()?;
+        self.writer.log.read_earlier_segment(entry::term_of)
+    }
+
+    pub(crate) fn offer_earlier_segment(&mut self, segment: EarlierSegment) {
+        let first = self.writer.log.first_retained();
+        let terms = self.writer.log.retain_earlier_segment(segment);
+        let window = self.node.raw.mut_store();
+        // The window may have given up on later entries, which would leave a gap.
+        if window.last_unavailable().0 <= first {
+            window.offer_earlier(&terms);
+            window.forget_on_disk(Index(self.writer.log.first_retained() - 1));
+        }
+    }
+
     /// Releases the entries on disk that nobody needs, or that exceed a limit. Call it at each tick,
     /// and before a checkpoint trims the log.
     pub(crate) fn limit_retention(&mut self, lacks_space: bool) -> RetentionReport {
@@ -181,11 +205,15 @@ impl<D: Disk, P, R> Driver<D, P, R> {
             (limits::CATCH_UP_ENTRIES_MAX, u64::MAX)
         };
         let last_surplus = applied.0.saturating_sub(entries as u64);
+        // An append names the term of the entry before it, which only the log has after a restart.
+        let needed_after =
+            retention.needed_after.0.saturating_sub(u64::from(retention.needed_after < applied));
         writer.log.retain(RetentionLimits {
-            first_needed: retention.needed_after.0.max(last_surplus).saturating_add(1),
+            first_needed: needed_after.max(last_surplus).saturating_add(1),
             payload_bytes,
             file_bytes: if lacks_space { 0 } else { retention.limits.log_bytes },
         });
+        node.raw.mut_store().awaits_earlier_entries = writer.log.has_unread_segments();
         node.raw
             .mut_store()
             .forget_on_disk(Index(last_surplus.max(writer.log.first_retained() - 1)));

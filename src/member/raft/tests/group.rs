@@ -310,6 +310,9 @@ impl Group {
                 return;
             };
             running.driver.limit_retention(false);
+            while let Some(read) = running.driver.read_earlier_segment() {
+                running.driver.offer_earlier_segment(block_on(read));
+            }
             while let Some(read) = running.driver.next_log_read() {
                 running.driver.send_from_disk(block_on(read));
             }

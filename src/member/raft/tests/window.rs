@@ -89,6 +89,35 @@ fn any_leader_sends_missed_entries_from_disk_until_they_exceed_the_limit() {
     }
 }
 
+#[test]
+fn members_that_have_restarted_still_send_the_entries_on_their_disks() {
+    for (missed, restarts) in [(1, 1), (1, 3), (300, 1), (100, 3)] {
+        let mut group = elected_group();
+        put(&mut group, 5);
+        group.crash(3);
+        for _ in 0..restarts {
+            put(&mut group, missed);
+            for id in [1, 2] {
+                group.checkpoint(id);
+                group.work(id);
+                group.crash(id);
+            }
+            group.start(1);
+            group.start(2);
+            while !group.driver(1).node().leads() {
+                [1, 2].into_iter().for_each(|id| group.tick(id));
+                group.driver(2).transfer_leader(MemberId(1));
+                group.work(2);
+                group.deliver(0, 0, usize::MAX);
+            }
+        }
+        group.start(3);
+        group.settle();
+        group.check_equal();
+        assert!(!group.output.contains("snapshot"), "{missed} x {restarts}");
+    }
+}
+
 /// Members 1 and 2 have started on older copies of their directories, and have elected a leader.
 #[test]
 fn a_leader_that_replaces_a_committed_entry_is_noticed_however_old_that_is() {

@@ -342,6 +342,25 @@ fn each_finding_and_alert_has_a_runbook() {
     }
 }
 
+/// `raises ALERT CHECK` in a case stages the alert on a real cluster, and expects that finding.
+#[test]
+fn each_alert_has_a_finding_with_its_runbook() {
+    let tests = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let cases = fs::read_dir(tests.join("cases")).unwrap();
+    let cases: String = cases.filter_map(|it| fs::read_to_string(it.ok()?.path()).ok()).collect();
+    let alerts =
+        fs::read_to_string(tests.join("../../../packaging/monitoring/alerts.yaml")).unwrap();
+    for alert in alerts.split("- alert: ").skip(1) {
+        let name = alert.lines().next().unwrap();
+        let is_staged = |check: &&Check| cases.contains(&format!("raises {name} {}", check.name()));
+        let checks: Vec<_> = Check::ALL.iter().filter(is_staged).collect();
+        assert!(!checks.is_empty(), "no case raises {name}");
+        // The runbook of `UrdAlarm` leads to that of each alarm.
+        let has_runbook = name == "UrdAlarm" || checks.iter().any(|it| alert.contains(it.page()));
+        assert!(has_runbook, "{name} and {checks:?} have different runbooks");
+    }
+}
+
 /// Whether the suite has a test such as `cluster::failures::NAME`, or a shell case
 /// `cases::TOPIC::NAME`.
 fn is_test(name: &str) -> bool {

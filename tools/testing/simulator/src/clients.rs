@@ -17,6 +17,7 @@ use urd_store::command::Command;
 
 use super::calls::{CallId, ClientCall, ClientReply};
 use super::load::{self, BackgroundLoad};
+use super::renewable::RenewableTime;
 use super::settings::{SECOND, Settings, Time};
 use super::varied::{ClientKnowledge, VariedRequests};
 use super::violation::{ClusterChecker, ClusterViolation};
@@ -29,7 +30,7 @@ const KEY: &str = "k";
 /// The range of all keys.
 const ALL: (&str, &str) = ("k", "l");
 
-/// A lease, as its holder knows it.
+/// A lease, as its holder knows it. Its times are in [`RenewableTime`].
 #[derive(Debug, Default)]
 struct Held {
     ttl: Time,
@@ -79,6 +80,7 @@ pub(super) struct Clients {
     /// The newest revision in a response.
     newest: i64,
     leases: BTreeMap<i64, Held>,
+    pub(super) renewable: RenewableTime,
     next_lease: i64,
     /// The highest revision in a request for a compaction.
     pub(super) compacted: i64,
@@ -100,6 +102,7 @@ impl Clients {
             values: 0,
             newest: 1,
             leases: BTreeMap::new(),
+            renewable: RenewableTime::new(settings),
             next_lease: 1,
             compacted: 0,
             refused_for_space: 0,
@@ -226,14 +229,15 @@ impl Clients {
     /// A lease was renewed for `ttl` seconds by a request that began at `begun`.
     fn record_renewal(&mut self, lease: i64, begun: Time, ttl: i64) -> Result<(), String> {
         let Some(held) = self.leases.get_mut(&lease) else { return Ok(()) };
-        held.lives_until = held.lives_until.max(begun + ttl.unsigned_abs() * SECOND);
+        held.lives_until =
+            held.lives_until.max(self.renewable.at(begun) + ttl.unsigned_abs() * SECOND);
         check_lease(lease, held)
     }
 
     /// A member has revoked a lease because it expired.
     pub(super) fn record_expiry(&mut self, lease: i64, now: Time) -> Result<(), String> {
         let Some(held) = self.leases.get_mut(&lease) else { return Ok(()) };
-        held.expired.get_or_insert(now);
+        held.expired.get_or_insert(self.renewable.at(now));
         check_lease(lease, held)
     }
 

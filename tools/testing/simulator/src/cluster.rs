@@ -151,12 +151,20 @@ impl SimulatedCluster {
                 self.at(time, event);
                 break;
             }
+            self.observe_admission();
             self.now = time;
             self.events_run += 1;
             self.run_event(event)?;
         }
         self.now = self.now.max(end);
         Ok(())
+    }
+
+    /// Tells the holders of leases whether any member would accept a renewal now.
+    fn observe_admission(&mut self) {
+        let mut awake = self.members.values().filter(|it| it.paused_until <= self.now);
+        let is_open = awake.any(|it| it.process.as_ref().is_some_and(Process::accepts_renewals));
+        self.clients.renewable.observe(self.now, is_open);
     }
 
     fn run_event(&mut self, event: ScheduledEvent) -> Result<(), ClusterViolation> {

@@ -76,6 +76,7 @@ mod planted;
 mod probes;
 mod process;
 mod real_files;
+mod renewable;
 mod repair;
 mod report;
 mod restarter;

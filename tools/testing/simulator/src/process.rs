@@ -20,6 +20,7 @@ use urd_member::published::Published;
 use urd_member::raft::Fatal;
 use urd_member::repair::RepairCause;
 use urd_member::serving::ServingState;
+use urd_member::snapshots::ReceiveError;
 use urd_member::{
     self as member, Member, MemberEvent, MemberFailure, NextPass, PeerEvent, snapshots,
 };
@@ -152,6 +153,7 @@ impl Process {
             serving: ServingState::default(),
             sizes: driver.statistics(),
             is_disk_full: false,
+            missing_snapshot_bytes: 0,
             refuses_growth: false,
             awaits_checkpoint: false,
             is_disk_stalled: false,
@@ -212,6 +214,10 @@ impl Process {
 
     pub(super) fn leads(&self) -> bool {
         self.member.leads()
+    }
+
+    pub(super) fn accepts_renewals(&self) -> bool {
+        self.stops_since.is_none() && self.world().admits_clients()
     }
 
     pub(super) fn leader(&self) -> Option<MemberId> {
@@ -414,6 +420,10 @@ impl Process {
                 written.ended = now;
                 self.events.push(MemberEvent::Written(written));
             }
+            Some(event @ MemberEvent::SnapshotLackedSpace(_)) => {
+                self.events.push(event);
+                self.break_off();
+            }
             Some(event) => self.events.push(event),
             None => self.break_off(),
         }
@@ -431,6 +441,7 @@ impl Process {
         let disk = self.disk.clone();
         let chunk_bytes = if self.sites.acts(Site::SmallPieces) { PAGE_BYTES } else { usize::MAX };
         let version = self.member.settings().understands;
+        let has_lacked_space = world.published().missing_snapshot_bytes > 0;
         let future = Box::pin(async move {
             let scratch = MemoryDisk::new(512);
             let stream = SnapshotExport::for_version(&scratch, &snapshot.view, version, 0).await;
@@ -439,9 +450,12 @@ impl Process {
             }
             let mut stream = stream.ok()?.in_chunks_of(chunk_bytes);
             let next = async |reply: Vec<u8>| snapshot.next_chunk(&mut stream, &reply);
-            let received =
-                snapshots::receive(disk, message, next, |_, _| {}).await.ok()?.verify().await;
-            received.ok().map(|arrived| MemberEvent::SnapshotArrived(Box::new(arrived)))
+            let received = snapshots::receive(disk, message, has_lacked_space, next, |_, _| {});
+            match async { received.await?.verify().await }.await {
+                Ok(arrived) => Some(MemberEvent::SnapshotArrived(Box::new(arrived))),
+                Err(ReceiveError::NoSpace(it)) => Some(MemberEvent::SnapshotLackedSpace(it)),
+                Err(ReceiveError::Other(_)) => None,
+            }
         });
         let job = SimulatedJob { future, receives_from: Some(from) };
         world.effects.borrow_mut().jobs.push(job);

@@ -155,6 +155,7 @@ impl RepairServices for Mailbox {
         let received = snapshots::receive(
             disk,
             message,
+            false,
             async |reply| transfer.snapshot.next_chunk(&mut stream, &reply),
             |_, _| {},
         )
@@ -162,7 +163,7 @@ impl RepairServices for Mailbox {
         .verify()
         .await;
         transfer.is_taken = received.is_ok();
-        received
+        Ok(received?)
     }
 
     fn forget_log_end(&self) -> Result<(), String> {

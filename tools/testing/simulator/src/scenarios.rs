@@ -35,6 +35,7 @@ impl Scenario {
         settings.links = Links { lost: 0, doubled: 0, late: 0, ..settings.links };
         settings.faults = Faults { interval: 5 * settings.tick, ..Faults::default() };
         settings.members = 3;
+        settings.startup = 0;
         settings.space = Space::default();
         settings.scale = Scale::default();
         settings.sites = sites::Odds::new();
@@ -59,6 +60,7 @@ pub const ALL: &[Scenario] = &[
         settings.faults.power = 5;
         settings.faults.power_at = 5;
     }),
+    Scenario::new("members-start-slowly", Settings::start_slowly),
     Scenario::new("14685-a-crash-in-a-defragmentation", |settings| {
         settings.faults.defragment = 10;
         settings.faults.power_at = 5;

@@ -68,6 +68,8 @@ pub enum Canary {
     StaleDownload,
     /// The source lets leases expire after a switch has stopped its writes.
     ExpireDespiteAlarm,
+    /// Starting members hold their clients back without telling the leader's clock of leases.
+    HiddenStartup,
     /// A standby takes the leases that the source still renews for expired.
     ReleaseHeldLeases,
 }
@@ -99,7 +101,7 @@ impl Canary {
             | Self::RespondBeforePublish
             | Self::ReadAtDeposedLeader => &[Linearizability],
             Self::SplitRevision => &[Watches],
-            Self::FastClocks => &[Leases],
+            Self::FastClocks | Self::HiddenStartup => &[Leases],
             Self::LateLockCleanup | Self::ReleaseHeldLeases => &[Locks],
             Self::IgnoreOtherSwitch | Self::ExpireDespiteAlarm => &[OneWriter],
             Self::SkipSamples | Self::StaleDownload => &[Copies],
@@ -234,6 +236,8 @@ pub struct Settings {
     pub patience: Time,
     /// Duration of the time with faults.
     pub duration: Time,
+    /// How long a restarted process prepares before it admits clients, as for a corruption check.
+    pub startup: Time,
     pub links: Links,
     pub faults: Faults,
     pub canary: Option<Canary>,
@@ -359,6 +363,7 @@ impl Settings {
             think: rng.u64(2..40) * MILLISECOND,
             patience: 40 * tick,
             duration: rng.u64(60..300) * tick,
+            startup: if canary.is_none() && seed % 16 == 6 { 3 * SECOND } else { 0 },
             links: Links::of(&mut rng, tick),
             faults: Faults::of(&mut rng, tick),
             canary,
@@ -434,6 +439,14 @@ impl Settings {
         self.faults = Faults { interval: 5 * self.tick, ..faults };
     }
 
+    /// All members lose power, and then take longer to admit clients than many leases last.
+    pub(super) fn start_slowly(&mut self) {
+        self.elect_often(Faults { blackout: 3, pause: 1, stop: 1, ..Faults::default() });
+        self.faults.interval = 50 * self.tick;
+        self.think = self.tick / 4;
+        self.startup = 5 * SECOND;
+    }
+
     /// A short run without faults.
     fn shorten(&mut self) {
         self.tick = 10 * MILLISECOND;
@@ -499,6 +512,7 @@ impl Settings {
                 self.members = 1;
                 self.fill_up();
             }
+            Canary::HiddenStartup => self.start_slowly(),
             Canary::SplitRevision => self.shorten(),
             Canary::LateLockCleanup => {
                 // The lockers' cluster draws its own faults, as in any seed.

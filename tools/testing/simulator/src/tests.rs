@@ -207,6 +207,11 @@ fn finds_clocks_that_are_too_fast() {
 }
 
 #[test]
+fn finds_a_lease_whose_time_runs_while_nobody_can_renew_it() {
+    finds(Canary::HiddenStartup, 0);
+}
+
+#[test]
 fn finds_what_is_carried_out_though_it_was_refused() {
     finds(Canary::CarryOutRefused, 1);
 }

@@ -31,7 +31,7 @@ use urd_start::member_list;
 use urd_store::View;
 use urd_store::auth::TokenChange;
 use urd_store::lease::LeaseChange;
-use urd_store::members::Members;
+use urd_store::members::{FIRST_INDEX, Members};
 use urd_store::storage::SnapshotExport;
 use urd_wal::disk::memory::MemoryDisk;
 
@@ -116,6 +116,8 @@ pub(super) struct SimulatedWorld {
     pub(super) now: Cell<Instant>,
     /// When its process began.
     begun: Instant,
+    /// Until then, the process admits no clients.
+    prepared_at: Instant,
     pub(super) effects: RefCell<Effects>,
     /// Whether there is memory pressure, and for how long that stays so.
     memory: Cell<(bool, Instant)>,
@@ -181,6 +183,8 @@ impl SimulatedWorld {
         now: Instant,
     ) -> Self {
         let views = vec![published.view.clone()];
+        let is_restart = published.last_index > FIRST_INDEX;
+        let prepared_at = now + Duration::from_micros(settings.startup * u64::from(is_restart));
         let peers =
             Peers { connected: Members::clone(published.view.members()), ..Peers::default() };
         Self {
@@ -189,6 +193,7 @@ impl SimulatedWorld {
             rng: RefCell::new(Rng::with_seed(seed)),
             now: Cell::new(now),
             begun: now,
+            prepared_at,
             memory: Cell::new((false, now)),
             effects: RefCell::new(Effects { views, ..Effects::default() }),
             publication: Arc::new(Publication::new(published)),
@@ -205,6 +210,10 @@ impl SimulatedWorld {
 
     pub(super) fn published(&self) -> Arc<Published> {
         self.publication.load_full()
+    }
+
+    pub(super) fn admits_clients(&self) -> bool {
+        self.publication.load().serving.may_serve() && self.now.get() >= self.prepared_at
     }
 
     fn store(&self, published: Published) {
@@ -418,6 +427,10 @@ impl World for SimulatedWorld {
             transport.report_condition(condition);
         }
         self.peers.borrow_mut().own = Some(condition);
+    }
+
+    fn is_prepared(&self, _: &View) -> bool {
+        self.now.get() >= self.prepared_at || self.settings.canary == Some(Canary::HiddenStartup)
     }
 
     fn has_conflict_with(&self, member: MemberId) -> bool {

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use serde_json::json;
+use urd_tools::columns::printable;
 use urd_tools::http::{self, HttpRequest};
 
 use super::client::{Client, ListedMember, json_request, parse_json};
@@ -83,7 +84,7 @@ fn list(global: &Global) -> Result<(), Failure> {
         } else {
             print(format!(
                 "{id}: name={} peerURLs={peer_urls} clientURLs={} isLeader={}\n",
-                member.name,
+                printable(&member.name),
                 member.client_urls.join(","),
                 leader_id == *id
             ))?;

@@ -8,6 +8,7 @@ use std::time::Duration;
 use urd_base::error::Rejected;
 use urd_base::url::Url;
 use urd_proto::etcdserverpb as pb;
+use urd_tools::columns::printable;
 
 use super::client::Client;
 use super::global::Global;
@@ -154,7 +155,7 @@ pub(crate) async fn run(global: &Global, args: &Args) -> Result<(), Failure> {
         };
         if wait_reason.to_string() != printed_reason {
             printed_reason = wait_reason.to_string();
-            eprintln!("waiting: {printed_reason}");
+            eprintln!("waiting: {}", printable(&printed_reason));
         }
         tokio::time::sleep(PAUSE).await;
     }
@@ -188,7 +189,7 @@ async fn try_next_step(
         return Ok(StepOutcome::Done(member_list.members.len()));
     }
     match carry_out(client, &step).await {
-        Ok(description) => print(description + "\n")?,
+        Ok(description) => print(printable(&description) + "\n")?,
         Err(failure) if failure.is(Rejected::PermissionDenied) => return Err(failure),
         Err(failure) => return Ok(StepOutcome::MustWait(failure)),
     }

@@ -8,6 +8,7 @@ use clap::Subcommand;
 use urd_base::ids::{ClusterId, MemberId};
 use urd_base::takeover::{MemberProgram, SwitchOrder, TakeoverCheck, TakeoverKeys, TakeoverReport};
 use urd_proto::etcdserverpb as pb;
+use urd_tools::columns::printable;
 
 use super::client::Client;
 use super::global::Global;
@@ -210,8 +211,8 @@ async fn await_switch(
         last_response_at = Instant::now();
         let is_missing =
             |member: &&Member| switching_ids.contains(&member.id) && !member.runs(target_program);
-        let missing_names: Vec<&str> =
-            cluster.members.iter().filter(is_missing).map(|it| &*it.name).collect();
+        let missing_names: Vec<_> =
+            cluster.members.iter().filter(is_missing).map(|it| printable(&it.name)).collect();
         let missing = missing_names.len();
         if missing == 0 {
             return Ok(cluster);
@@ -337,6 +338,7 @@ impl Cluster {
     fn describe(&self) -> String {
         let mut text = String::new();
         for Member { name, report, .. } in &self.members {
+            let name = printable(name);
             let Some(report) = report else {
                 writeln!(text, "{name}: no report\n  {NO_REPORT_HINT}").ok();
                 continue;

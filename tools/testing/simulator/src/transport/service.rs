@@ -198,7 +198,7 @@ impl MemberService {
             chunk
         };
         let received =
-            snapshots::receive(self.disk.clone(), message, next_chunk, |_, _| {}).await?;
+            snapshots::receive(self.disk.clone(), message, false, next_chunk, |_, _| {}).await?;
         let arrived = reader.keep_alive_during(received.verify()).await?;
         let (sender, outcome) = oneshot::channel();
         self.snapshot_outcome.set(Some(sender));

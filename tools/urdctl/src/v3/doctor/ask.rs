@@ -66,6 +66,7 @@ impl Inquiry<'_> {
         }
         let mut best = answers.first().cloned().unwrap_or_default();
         reconcile(&mut best, answers);
+        self.dial_client_urls(&mut best).await;
         if !unreachable.is_empty() {
             best.diagnosis
                 .findings
@@ -102,6 +103,51 @@ impl Inquiry<'_> {
             Ok(Some(self.complete(brief).await))
         };
         join_all(urls.map(ask)).await
+    }
+
+    /// Tries the URLs that clients learn from the member list. If none works, this host may just be
+    /// outside the cluster's network.
+    async fn dial_client_urls(&self, Answer { endpoint, diagnosis, .. }: &mut Answer) {
+        let is_absent =
+            |id| diagnosis.findings.iter().any(|it| it.absent_member.as_ref() == Some(id));
+        let running =
+            diagnosis.members.iter().filter(|it| diagnosis.has_leader && !is_absent(&it.id));
+        let urls =
+            running.flat_map(|member| member.client_urls.iter().map(move |url| (member, url)));
+        let quick = Self { timeout: self.timeout.min(ABSENT_MEMBER_TIMEOUT), ..*self };
+        let outcomes = join_all(urls.map(async |(member, url)| {
+            let reason = match quick.get(url, "?brief", None).await {
+                _ if url == endpoint => return None,
+                Ok(answer)
+                    if !answer.is_starting() && answer.diagnosis.cluster != diagnosis.cluster =>
+                {
+                    format!("{url}: it belongs to cluster {}", answer.diagnosis.cluster)
+                }
+                Ok(_) | Err(NoAnswer::Unsupported(_)) => return None,
+                Err(
+                    NoAnswer::Unreachable(reason)
+                    | NoAnswer::Closed(reason)
+                    | NoAnswer::Rejected(reason),
+                ) => reason,
+            };
+            Some(format!("{} advertises {reason}", member.name))
+        }))
+        .await;
+        let failures: Vec<_> = outcomes.iter().flatten().collect();
+        if failures.is_empty() {
+            return;
+        }
+        if failures.len() == outcomes.len() {
+            let note = "No advertised client URL works from this host, so they were not checked";
+            return diagnosis.notes.push(note.to_owned());
+        }
+        diagnosis.findings.push(
+            Check::Endpoint
+                .finds("Some advertised client URLs do not work from this host")
+                .because(failures)
+                .advise("Resolve any other findings about these members first")
+                .advise("Check their --advertise-client-urls, --listen-client-urls, certificates and firewalls"),
+        );
     }
 
     /// The brief request shows quickly whether the endpoint responds. The full one takes as long as

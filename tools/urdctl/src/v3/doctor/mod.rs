@@ -68,7 +68,7 @@ pub(crate) async fn run(global: &Global, args: DoctorArgs) -> Result<(), Failure
         output["health"] = json!(health);
         print_report(format!("{output}\n"))?;
     } else {
-        print_report(report::text(&diagnosis))?;
+        print_report(report::text(&diagnosis, &report::installed_manual().unwrap_or_default()))?;
     }
     if let Some(path) = &args.bundle {
         let file = File::options().write(true).create_new(true).mode(0o600).open(path);

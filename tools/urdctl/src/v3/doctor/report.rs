@@ -1,5 +1,7 @@
 //! A diagnosis as text, with commands that are ready to paste.
 
+use std::path::{Path, PathBuf};
+
 use serde::Serialize;
 use urd_base::diagnosis::{Diagnosis, Severity};
 
@@ -28,7 +30,16 @@ impl Health {
     }
 }
 
-pub(super) fn text(diagnosis: &Diagnosis) -> String {
+/// The directory in which a package or an unpacked release has the manual, if this program is part of
+/// one.
+pub(super) fn installed_manual() -> Option<PathBuf> {
+    let program = std::env::current_exe().ok()?;
+    let directory = program.parent()?;
+    let places = [directory.parent()?.join("share/doc/urd-tools"), directory.to_owned()];
+    places.into_iter().find(|it| it.join("docs/operating").is_dir())
+}
+
+pub(super) fn text(diagnosis: &Diagnosis, manual: &Path) -> String {
     let mut lines = vec![match Health::of(diagnosis) {
         Health::Healthy => "The cluster is healthy.".to_owned(),
         Health::Degraded => "The cluster is degraded.".to_owned(),
@@ -61,7 +72,7 @@ pub(super) fn text(diagnosis: &Diagnosis) -> String {
             ));
             lines.extend(step.command.iter().map(|it| format!("       {it}")));
         }
-        lines.push(format!("  Runbook: {}", finding.page));
+        lines.push(format!("  Runbook: {}", manual.join(&finding.page).display()));
     }
     lines.extend(diagnosis.notes.iter().flat_map(|it| [String::new(), format!("Note: {it}.")]));
     // Names and errors come from other machines.

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 use urd_proto::urdpb::{MemberProgress, Operation};
+use urd_tools::columns::printable;
 
 use super::table::Table;
 use crate::go::{GoDuration, show_size};
@@ -16,7 +17,7 @@ pub(super) fn table(members: &[MemberProgress]) -> Table {
     // A new member has no name until it has caught up.
     let name = |id| {
         let named = members.iter().find(|member| member.id == id && !member.name.is_empty());
-        named.map_or_else(|| format!("{id:x}"), |member| member.name.clone())
+        named.map_or_else(|| format!("{id:x}"), |member| printable(&member.name))
     };
     let cell = |is_known, text| if is_known { text } else { "-".to_owned() };
     let rows = operations(members).map(|(member, it)| {

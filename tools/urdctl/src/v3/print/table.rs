@@ -1,6 +1,7 @@
 //! `-w table`, and the same columns as comma-separated lines for `-w simple`.
 
 use urd_proto::etcdserverpb as pb;
+use urd_tools::columns::printable;
 
 use super::endpoints::{EndpointHash, EndpointStatus, Health};
 use crate::go;
@@ -58,9 +59,9 @@ pub(super) fn members(response: &pb::MemberListResponse) -> Table {
         vec![
             format!("{:x}", member.id),
             status.to_owned(),
-            member.name.clone(),
-            member.peer_urls.join(","),
-            member.client_urls.join(","),
+            printable(&member.name),
+            printable(&member.peer_urls.join(",")),
+            printable(&member.client_urls.join(",")),
             is_learner_cell(member),
         ]
     };
