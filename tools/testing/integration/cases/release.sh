@@ -74,6 +74,28 @@ tar -xf "$name.tar.gz" && "$name/etcd" --version > /dev/null && grep -q 'Lesser 
 for package in urd urd-tools; do
     fields=$(dpkg-deb --field "${package}_${version}_$architecture.deb") && [[ $fields != *libc6* ]] || wrong "$package has: $fields"
 done
+
+# Both packages have the manual, and the files that it links to, except source code.
+for package in urd urd-tools; do
+    dpkg-deb -x "${package}_${version}_$architecture.deb" "$T/installed" || wrong "$package cannot be unpacked"
+    manual=$T/installed/usr/share/doc/$package
+    diff -r "$top/docs" "$manual/docs" > "$T/diff.log" || wrong "$package lacks the manual: $(head -n 1 "$T/diff.log")"
+    python3 - "$manual" <<'PYTHON' 2> "$T/links.log" || wrong "a link in $package is broken: $(head -n 1 "$T/links.log")"
+import pathlib, re, sys
+
+pages = pathlib.Path(sys.argv[1], "docs").rglob("*.md")
+links = [page.parent / link for page in pages for link in re.findall(r"\]\(([^)#:\s]+)[)#]", page.read_text())]
+sys.exit("\n".join(str(link) for link in links if link.suffix != ".rs" and not link.exists()) or None)
+PYTHON
+done
+# A finding names a file that exists, in a package and in the tarball. No member runs, so there is a finding.
+for directory in "$T/installed/usr/bin" "$PWD/$name"; do
+    cp --remove-destination "$(dirname "$URD")/urdctl" "$directory"
+    runbook=$("$directory/urdctl" doctor 2>&1 | sed -n 's/^ *Runbook: \([^#]*\).*/\1/p' | head -n 1)
+    [[ $runbook = /* && -f $runbook ]] || wrong "$directory/urdctl names the runbook '$runbook'"
+    rm "$directory/urdctl"
+done
+
 tar -xf "urd-$version.tgz" && [ ! -L urd/alerts.yaml ] && grep -qx '  repository: example.org:5000/team/urd' urd/values.yaml ||
     wrong 'the chart is incomplete'
 
