@@ -27,6 +27,18 @@ pub struct UsageScan {
     tally: UsageTally,
     /// `None` for a prefix.
     v2: Option<V2Scan>,
+    history: HistorySize,
+    /// The revision of the last version seen, which has replaced the next one of its key.
+    replaced_at: Revision,
+}
+
+/// What a compaction would free.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct HistorySize {
+    pub bytes: u64,
+    /// Where the newest tenth of the revisions begins.
+    pub cut: Revision,
+    pub bytes_before_cut: u64,
 }
 
 /// Sums up the tables of the v2 API.
@@ -82,17 +94,29 @@ impl UsageScan {
             directories: UsageTally::new(request.clone()),
             sums: QuotaUsage::default(),
         });
-        Self { view, next_version, tally: UsageTally::new(request), v2 }
+        let (revision, compacted) = (view.revision().0, view.compacted().0.max(0));
+        let history = HistorySize {
+            cut: Revision(revision - (revision - compacted) / 10),
+            ..HistorySize::default()
+        };
+        Self {
+            view,
+            next_version,
+            tally: UsageTally::new(request),
+            v2,
+            history,
+            replaced_at: Revision(0),
+        }
     }
 
-    /// The size of the old versions that the scan has seen so far.
-    pub fn history_bytes(&self) -> u64 {
-        self.tally.history_bytes
+    /// The old versions that the scan has seen so far.
+    pub fn history(&self) -> HistorySize {
+        self.history
     }
 
     /// Returns `None` until the scan is complete.
     pub fn step(&mut self, mut budget_bytes: usize) -> Checked<Option<UsageResponse>> {
-        let Self { view, next_version: (key, id), tally, v2 } = self;
+        let Self { view, next_version: (key, id), tally, v2, history, replaced_at } = self;
         if let Some(v2) = v2.as_mut().filter(|it| it.next_key.is_some()) {
             return v2.step(view, budget_bytes).map(|()| None);
         }
@@ -105,6 +129,11 @@ impl UsageScan {
             }
             spend(&mut budget_bytes, VERSION_COST_BYTES + entry.key.len());
             if let Some(bytes) = bytes {
+                if entry.key == tally.key {
+                    history.bytes += bytes;
+                    history.bytes_before_cut += if *replaced_at <= history.cut { bytes } else { 0 };
+                }
+                *replaced_at = entry.id.revision;
                 tally.add_version(entry.key, entry.is_live, bytes);
             }
             ControlFlow::Continue(())
@@ -128,10 +157,11 @@ pub struct UsageTally {
     key_sums: UsageRow,
     /// The length and the sums of each listed prefix of `key`, the shortest first.
     open_prefixes: Vec<(usize, UsageRow)>,
-    /// The latest keys without a listed prefix that begin with the same word.
+    /// The latest keys that begin with the same word.
     word: UsageRow,
+    /// The keys without a slash, and the outermost prefixes, in `word`.
+    word_parts: u64,
     total: UsageRow,
-    history_bytes: u64,
     prefixes: Ranking,
     largest_keys: Ranking,
     most_rewritten_keys: Ranking,
@@ -146,7 +176,7 @@ impl UsageTally {
             key_sums: UsageRow::default(),
             open_prefixes: Vec::new(),
             word: UsageRow::default(),
-            history_bytes: 0,
+            word_parts: 0,
             total: UsageRow { name: request.prefix.clone(), ..UsageRow::default() },
             prefixes: Ranking::new(limit, bytes),
             largest_keys: Ranking::new(limit, bytes),
@@ -167,7 +197,6 @@ impl UsageTally {
         } else {
             self.key_sums.history_versions += 1;
             self.key_sums.history_bytes += bytes;
-            self.history_bytes += bytes;
         }
     }
 
@@ -192,9 +221,6 @@ impl UsageTally {
         self.largest_keys.offer(&self.key, &sums);
         self.most_rewritten_keys.offer(&self.key, &sums);
         self.add_to_innermost(&sums);
-        if self.open_prefixes.is_empty() && self.request.depth > 0 {
-            self.add_to_word(&sums);
-        }
         let shared_bytes = self.key.iter().zip(next).take_while(|(old, new)| old == new).count();
         while let Some((len, sums)) = self.open_prefixes.pop_if(|(len, _)| *len > shared_bytes) {
             self.prefixes.offer(&self.key[..len], &sums);
@@ -211,28 +237,33 @@ impl UsageTally {
     fn add_to_innermost(&mut self, sums: &UsageRow) {
         let row = self.open_prefixes.last_mut().map_or(&mut self.total, |(_, row)| row);
         add(row, sums);
+        if self.open_prefixes.is_empty() && self.request.depth > 0 {
+            self.add_to_word(sums);
+        }
     }
 
-    /// Counts the current key under its first word, such as `session:` for `session:17`, and `node`
-    /// for `node17`.
+    /// Counts the current key, or its outermost prefix, under its first word, such as `session:` for
+    /// `session:17`, and `node` for `node17/status`.
     fn add_to_word(&mut self, sums: &UsageRow) {
         let key = &self.key[..self.key.len().min(NAME_BYTES_MAX)];
+        let start = self.request.prefix.len();
+        let start = start + usize::from(key.get(start) == Some(&b'/'));
         let is_letter = |at: &usize| key[*at].is_ascii_alphabetic() || !key[*at].is_ascii();
-        let Some(end) = (self.request.prefix.len() + 1..key.len()).find(|at| !is_letter(at)) else {
-            return;
-        };
+        let end = (start..key.len()).find(|at| !is_letter(at));
+        let Some(end) = end.filter(|end| *end > start && key[*end] != b'/') else { return };
         let word_bytes = end + usize::from(!key[end].is_ascii_digit());
         if self.word.name != key[..word_bytes] {
             self.end_word();
             self.word.name = Bytes::copy_from_slice(&self.key[..word_bytes]);
         }
         add(&mut self.word, sums);
+        self.word_parts += 1;
     }
 
-    /// A word with one version says no more than the list of keys.
+    /// A word with a single key or prefix would only repeat it.
     fn end_word(&mut self) {
         let word = take(&mut self.word);
-        if word.keys + word.history_versions > 1 {
+        if take(&mut self.word_parts) > 1 {
             self.prefixes.offer(&word.name, &word);
         }
     }

@@ -6,6 +6,7 @@ use urd_base::ids::{MemberId, Revision};
 use urd_member::serving::ServingState;
 use urd_proto::etcdserverpb::{AlarmMember, Member};
 use urd_proto::urdpb::UsageResponse;
+use urd_store::usage::HistorySize;
 
 use crate::member_report::{HealthReport, LinkReport, MemberReport, Reported, member_name};
 
@@ -54,8 +55,8 @@ pub(super) struct Details {
 }
 
 pub(crate) struct SpaceUse {
-    /// What a compaction would free at least.
-    pub(crate) history_bytes: u64,
+    /// A lower bound, if the scan is incomplete.
+    pub(crate) history: HistorySize,
     /// `None` if the scan has run out of time.
     pub(crate) usage: Option<UsageResponse>,
 }

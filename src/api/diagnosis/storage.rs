@@ -21,6 +21,8 @@ const UNCOMPACTED_PERCENT: u64 = 25;
 const FREED_PERCENT_MIN: u64 = 5;
 /// As in the bundled alert.
 const REPAIR_NOTICE_SECONDS: i64 = 3600;
+const FOR_KEYS: &str = "If live keys take the space, delete some and compact, or raise --quota-backend-bytes on \
+    all members";
 const FORWARDS_DELETIONS: &str =
     "Do not delete keys or compact here, because this cluster forwards both to its source";
 
@@ -216,30 +218,35 @@ pub(crate) fn is_worth_measuring(reports: &[Reported]) -> bool {
     reports.any(|it| quota_percent(it) >= Some(UNCOMPACTED_PERCENT))
 }
 
+fn is_worth_freeing(facts: &Facts, bytes: u64) -> bool {
+    facts.report(facts.own).is_some_and(|it| bytes * 100 >= it.bytes_in_use * FREED_PERCENT_MIN)
+}
+
 /// Whether a compaction would free much space. `None` if that is unknown.
 fn is_history_large(facts: &Facts) -> Option<bool> {
     let space = facts.details.space.as_ref()?;
-    let is_large =
-        space.history_bytes * 100 >= facts.report(facts.own)?.bytes_in_use * FREED_PERCENT_MIN;
+    let is_large = is_worth_freeing(facts, space.history.bytes);
     (is_large || space.usage.is_some()).then_some(is_large)
 }
 
-/// What takes the space, and whether the v2 API takes most of it.
-fn shares(facts: &Facts) -> Option<(String, bool)> {
+/// What takes the space, and the remedy for its largest part.
+fn shares(facts: &Facts) -> Option<(String, &'static str)> {
+    const FOR_V2: &str = "Raise --quota-backend-bytes on all members. The events of v2 keep old and deleted values \
+        until --v2-history later ones have replaced them, so deleting a key frees nothing at first";
+    const FOR_LEASES: &str =
+        "Revoke the leases that you do not need, or raise --quota-backend-bytes on all members";
     let usage = facts.details.space.as_ref()?.usage.as_ref()?;
     let (keys, rest) = usage.total.as_ref().zip(usage.quota.as_ref())?;
-    let v2_bytes = rest.v2_key_bytes + rest.v2_history_bytes;
     let parts = [
-        ("current keys", keys.live_bytes),
-        ("their history", keys.history_bytes),
-        ("v2 keys and their events", v2_bytes),
-        ("leases, users and members", rest.other_bytes),
+        ("current keys", keys.live_bytes, FOR_KEYS),
+        ("their history", keys.history_bytes, FOR_KEYS),
+        ("v2 keys", rest.v2_key_bytes, FOR_V2),
+        ("v2 events", rest.v2_history_bytes, FOR_V2),
+        ("leases, users and members", rest.other_bytes, FOR_LEASES),
     ];
-    let texts = parts
-        .iter()
-        .filter(|it| it.1 > 0)
-        .map(|(what, bytes)| format!("{what}: {}", show_size(*bytes)));
-    Some((texts.collect::<Vec<_>>().join("; "), v2_bytes > keys.live_bytes + keys.history_bytes))
+    let texts =
+        parts.iter().filter(|it| it.1 > 0).map(|it| format!("{}: {}", it.0, show_size(it.1)));
+    Some((texts.collect::<Vec<_>>().join("; "), parts.iter().max_by_key(|it| it.1)?.2))
 }
 
 fn quota(facts: &Facts) -> Option<Finding> {
@@ -259,7 +266,7 @@ fn quota(facts: &Facts) -> Option<Finding> {
     } else {
         "The space quota is nearly used up"
     };
-    let (shares, is_mostly_v2) = shares(facts).unzip();
+    let (shares, remedy) = shares(facts).unzip();
     let finding = Check::Quota
         .finds(summary)
         .down_if(is_full)
@@ -283,12 +290,7 @@ fn quota(facts: &Facts) -> Option<Finding> {
                 .advise(FORWARDS_DELETIONS),
         );
     }
-    let remedy = if is_mostly_v2 == Some(true) {
-        "Delete v2 keys, lower --v2-history, or raise --quota-backend-bytes on all members"
-    } else {
-        "If live keys take the space, delete some and compact, or raise --quota-backend-bytes on \
-         all members"
-    };
+    let remedy = remedy.unwrap_or(FOR_KEYS);
     let finding = advise_compaction(facts, finding).advise(remedy).advise(facts.restart_advice());
     Some(if is_full && !is_corrupt {
         finding.run("Accept writes again", "urdctl alarm disarm")
@@ -299,10 +301,14 @@ fn quota(facts: &Facts) -> Option<Finding> {
 
 fn advise_compaction(facts: &Facts, finding: Finding) -> Finding {
     let details = &facts.details;
-    // Unless writes already fail, the newest tenth of the history stays for watchers that lag.
-    let is_urgent = alarm(facts, AlarmType::Nospace).is_some();
-    let margin = if is_urgent { 0 } else { (details.revision.0 - details.compacted.0) / 10 };
-    let revision = Revision(details.revision.0 - margin);
+    // The newest tenth of the history stays for watchers that lag, unless writes already fail, or it
+    // has most of the bytes.
+    let revision = match details.space.as_ref().map(|it| it.history) {
+        _ if alarm(facts, AlarmType::Nospace).is_some() => details.revision,
+        Some(history) if is_worth_freeing(facts, history.bytes_before_cut) => history.cut,
+        Some(history) if is_worth_freeing(facts, history.bytes) => details.revision,
+        _ => Revision(details.revision.0 - (details.revision.0 - details.compacted.0) / 10),
+    };
     let is_helpful = is_history_large(facts).or(has_many_old_versions(facts).then_some(true));
     if revision <= details.compacted || details.old_versions == 0 || is_helpful == Some(false) {
         return finding;

@@ -5,8 +5,9 @@ use urd_base::ids::{MemberId, Revision};
 use urd_base::link::{LinkCause, LinkFailure};
 use urd_member::serving::ServingState;
 use urd_proto::etcdserverpb::{AlarmMember, AlarmType, Member};
+use urd_store::usage::HistorySize;
 
-use super::facts::{DAY_SECONDS, Details, Facts};
+use super::facts::{DAY_SECONDS, Details, Facts, SpaceUse};
 use super::findings;
 use crate::member_report::{HealthReport, LinkReport, MemberReport, Reported};
 
@@ -110,6 +111,18 @@ fn the_remedy_for_a_full_quota_harms_nothing_else() {
     let mut facts = Facts { alarms: vec![alarm(AlarmType::Nospace)], ..healthy() };
     facts.details.revision = Revision(9);
     facts.details.old_versions = 5;
+    report(&mut facts, 0).bytes_in_use = 1000;
+    let scanned = |bytes| {
+        Some(SpaceUse {
+            history: HistorySize { bytes, ..HistorySize::default() },
+            usage: Some(Default::default()),
+        })
+    };
+    for space in [None, scanned(49)] {
+        facts.details.space = space;
+        assert!(!commands(&facts).contains("compaction"), "it may free next to nothing");
+    }
+    facts.details.space = scanned(50);
     assert!(commands(&facts).contains("compaction 9") && commands(&facts).contains("disarm"));
     facts.alarms.push(alarm(AlarmType::Corrupt));
     assert!(!commands(&facts).contains("disarm"));

@@ -27,6 +27,8 @@ use urd_rpc::status::Status;
 use super::node::ApiNode;
 use super::{console, required_auth, v2};
 
+pub use self::pages::metrics as metrics_page;
+
 pub async fn serve<N: ApiNode>(
     node: &Rc<N>,
     scope: Scope,

@@ -49,7 +49,7 @@ pub(super) async fn serve<N: LogAccess + MaintenanceAccess>(
     let path = request.uri().path();
     if path == "/metrics" {
         // `/metrics` is served for any HTTP method, as by Prometheus' Go client.
-        return metrics(node.upkeep().metrics(node.state()), request.headers());
+        return metrics(node.upkeep().metrics(node.state()).into(), request.headers());
     }
     let Some(page) = Page::parse(path) else {
         return not_found();
@@ -66,15 +66,16 @@ pub(super) async fn serve<N: LogAccess + MaintenanceAccess>(
     }
 }
 
-fn metrics(text: String, request: &HeaderMap) -> Response<Bytes> {
+/// A page of metrics, compressed if the `request` accepts that.
+pub fn metrics(text: Vec<u8>, request: &HeaderMap) -> Response<Bytes> {
     let respond =
         |body: Vec<u8>| with_type(StatusCode::OK, "text/plain; version=0.0.4; charset=utf-8", body);
     if !accepts_gzip(request) {
-        return respond(text.into_bytes());
+        return respond(text);
     }
     // The lowest level leaves twice as many bytes, and higher ones take longer than the rendering.
     let mut encoder = GzEncoder::new(Vec::new(), Compression::new(2));
-    let compressed = encoder.write_all(text.as_bytes()).and_then(|()| encoder.finish());
+    let compressed = encoder.write_all(&text).and_then(|()| encoder.finish());
     let mut response = respond(compressed.expect("invariant: writing to a Vec does not fail"));
     response.headers_mut().insert(header::CONTENT_ENCODING, HeaderValue::from_static("gzip"));
     response
@@ -84,7 +85,11 @@ fn accepts_gzip(request: &HeaderMap) -> bool {
     let values = request.get_all(header::ACCEPT_ENCODING).iter().filter_map(|it| it.to_str().ok());
     values.flat_map(|it| it.split(',')).any(|item| {
         let (coding, weight) = item.split_once(';').unwrap_or((item, ""));
-        let is_refused = weight.trim().strip_prefix("q=").is_some_and(|it| it.parse() == Ok(0.0));
+        let is_refused = weight
+            .trim()
+            .strip_prefix(['q', 'Q'])
+            .and_then(|it| it.strip_prefix('='))
+            .is_some_and(|it| it.parse() == Ok(0.0));
         coding.trim().eq_ignore_ascii_case("gzip") && !is_refused
     })
 }

@@ -71,7 +71,7 @@ pub(crate) async fn measure_space<N: Tasks>(node: &N, time: Duration) -> Option<
     let step = move || {
         let usage = scan.step(limits::HASH_SLICE_BYTES)?;
         let is_over = usage.is_some() || Instant::now() >= deadline;
-        Ok(is_over.then(|| SpaceUse { history_bytes: scan.history_bytes(), usage }))
+        Ok(is_over.then(|| SpaceUse { history: scan.history(), usage }))
     };
     let _running = RunningScan::begin(scans);
     run_in_turns(node, &Share::default(), step).await.ok()

@@ -262,9 +262,16 @@ fn a_lease_expires_with_and_without_memory_pressure() {
         node.world().has_memory_pressure.set(has_memory_pressure);
         node.propose(&Command::LeaseGrant(LeaseGrantRequest { id: 7, ttl: 3 }));
         node.propose(&put(7));
-        node.advance(Duration::from_secs(2));
-        assert_eq!(revision(&node), Revision(2));
-        node.advance(Duration::from_secs(2));
+        let run_two_seconds = |node: &mut Node| {
+            for _ in 0..20 {
+                node.member.tick();
+                node.advance(Duration::from_millis(100));
+            }
+        };
+        run_two_seconds(&mut node);
+        node.advance(Duration::from_secs(60));
+        assert_eq!(revision(&node), Revision(2), "the pause of the process does not count");
+        run_two_seconds(&mut node);
         assert_eq!(revision(&node), Revision(3), "the lease's key is deleted");
     }
 }

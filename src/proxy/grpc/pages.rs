@@ -13,13 +13,14 @@ use bytes::Bytes;
 use http::header::ALLOW;
 use http::{HeaderValue, Request, Response, StatusCode};
 use prost::Message;
+use urd_api::http::metrics_page;
 use urd_base::error::Rejected;
 use urd_client::{Metadata, Raw};
 use urd_monitoring::metrics::proxy::{self as metrics, Saved};
 use urd_proto::etcdserverpb::watch_request::RequestUnion;
 use urd_proto::etcdserverpb::{RangeRequest, WatchCreateRequest, WatchRequest};
 use urd_rpc::Method;
-use urd_rpc::responses::{plain, with_type};
+use urd_rpc::responses::plain;
 use urd_runtime::within;
 
 use super::proxy::Proxy;
@@ -32,14 +33,14 @@ const HEALTH_CHECK_KEY: &str = "a";
 pub(super) async fn serve(proxy: &Proxy, request: &Request<Bytes>) -> Response<Bytes> {
     match request.uri().path() {
         "/metrics" => match proxy.client.get("/metrics").await {
-            Ok(text) => with_type(StatusCode::OK, "text/plain; version=0.0.4", text),
+            Ok(text) => metrics_page(text.into(), request.headers()),
             Err(error) => {
                 plain(StatusCode::INTERNAL_SERVER_ERROR, format!("{}\n", error.message()))
             }
         },
         "/proxy/metrics" => {
             let text = metrics::text(&cache_and_watch_savings(proxy), &proxy.calls);
-            with_type(StatusCode::OK, "text/plain; version=0.0.4; charset=utf-8", text)
+            metrics_page(text.into(), request.headers())
         }
         "/health" | "/proxy/health" if request.method() != http::Method::GET => {
             let mut refused = plain(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed\n");

@@ -51,14 +51,14 @@ fn prefixes_include_their_keys_with_all_versions() {
 }
 
 #[test]
-fn keys_without_slashes_are_grouped_by_their_first_word() {
+fn keys_are_grouped_by_their_first_word() {
     let mut feed = Feed::new();
     for key in ["node1", "node2", "session:1", "session:2/x", "session:a", "single", "x-1"] {
         ok(feed.apply(&Command::Put(put(key, "value"))));
     }
     let view = feed.view();
     let usage = measure(&view, "", 2, 10);
-    assert_eq!(counts(&usage.prefixes), [("session:", 2, 0), ("node", 2, 0), ("session:2/", 1, 0)]);
+    assert_eq!(counts(&usage.prefixes), [("session:", 3, 0), ("node", 2, 0), ("session:2/", 1, 0)]);
     let (total, quota) = (usage.total.unwrap(), usage.quota.unwrap());
     assert_eq!(total.live_bytes + quota.other_bytes, view.snapshot().bytes_in_use());
 }

@@ -66,9 +66,11 @@ pub fn text(usage: &UsageResponse) -> String {
 /// The keys that are in no listed prefix. `None` if those are none or all.
 fn unlisted(usage: &UsageResponse) -> Option<UsageRow> {
     let includes = |outer: &UsageRow, inner: &UsageRow| {
-        outer.name.ends_with(b"/")
-            && inner.name != outer.name
-            && inner.name.starts_with(&outer.name)
+        // A word that ends in a letter, such as `node`, has only the keys that continue with a digit.
+        let ends_in_letter =
+            outer.name.last().is_some_and(|it| it.is_ascii_alphabetic() || !it.is_ascii());
+        let next = inner.name.strip_prefix(&outer.name[..]).and_then(<[u8]>::first);
+        next.is_some_and(|it| !ends_in_letter || it.is_ascii_digit())
     };
     let listed = &usage.prefixes;
     let mut rest = usage.total.clone().filter(|_| !listed.is_empty())?;

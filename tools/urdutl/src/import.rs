@@ -11,6 +11,7 @@ use urd_formats::etcd::import::{
 };
 use urd_formats::etcd::{history, restore};
 use urd_start::new_member::{self, NewMember};
+use urd_tools::columns::printable;
 
 use crate::failure::{Failure, complain};
 use crate::target::NewMemberArgs;
@@ -145,11 +146,11 @@ fn missing_flags_message(etcd_member: Option<&EtcdMember>, report: &ReplayReport
     );
     if let Some(etcd_member) = etcd_member.filter(|etcd_member| !etcd_member.peer_urls.is_empty()) {
         let urls = etcd_member.peer_urls.join(",");
-        let cluster = cluster_of_one(&etcd_member.name, &urls);
+        let name = printable(&etcd_member.name);
+        let cluster = cluster_of_one(&name, &urls);
         text += &format!(
-            ". For a cluster that begins with this member alone: --name={} --initial-cluster={cluster} \
-             --initial-advertise-peer-urls={urls}",
-            etcd_member.name
+            ". For a cluster that begins with this member alone: --name={name} --initial-cluster={cluster} \
+             --initial-advertise-peer-urls={urls}"
         );
     }
     if member_count > 1 {

@@ -213,10 +213,12 @@ impl<D: Disk, P, R> Driver<D, P, R> {
             payload_bytes,
             file_bytes: if lacks_space { 0 } else { retention.limits.log_bytes },
         });
-        node.raw.mut_store().awaits_earlier_entries = writer.log.has_unread_segments();
-        node.raw
-            .mut_store()
-            .forget_on_disk(Index(last_surplus.max(writer.log.first_retained() - 1)));
+        let window = node.raw.mut_store();
+        window.forget_on_disk(Index(last_surplus.max(writer.log.first_retained() - 1)));
+        if window.awaits_earlier_entries && !writer.log.has_unread_segments() {
+            window.awaits_earlier_entries = false;
+            retention.inherited = retention.inherited.max(window.last_unavailable());
+        }
 
         let window = node.raw.store();
         let mut overrun = Vec::new();

@@ -101,6 +101,7 @@ cases! {
         doctor_and_startup,
         doctor_and_the_network,
         doctor_and_the_setup,
+        du_accounts_for_the_quota,
         du_and_top,
     }
     limits {
@@ -125,7 +126,10 @@ cases! {
     }
     monitoring {
         console_without_a_majority,
+        journal_has_priorities,
         log_levels,
+        log_names_timed_out_requests,
+        metrics_and_names,
         metrics_address_takes_no_writes,
         metrics_that_alerts_need,
         probes_during_a_start,

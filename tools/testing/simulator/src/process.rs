@@ -26,6 +26,7 @@ use urd_member::{
 };
 use urd_store::View;
 use urd_store::command::raised_version;
+use urd_store::members::FIRST_INDEX;
 use urd_store::storage::SnapshotExport;
 use urd_wal::AppendError;
 use urd_wal::disk::memory::MemoryDisk;
@@ -162,7 +163,10 @@ impl Process {
             unapplied_nonces: driver.unapplied_nonces(),
         };
         let view = published.view.clone();
-        let world = SimulatedWorld::new(
+        // An earlier release cannot tell the leader that it is starting.
+        let starts_slowly =
+            published.last_index > FIRST_INDEX && understands.has(Feature::Histories);
+        let mut world = SimulatedWorld::new(
             settings,
             sites,
             Rc::clone(&restarter),
@@ -170,6 +174,7 @@ impl Process {
             rng.u64(..),
             now,
         );
+        world.prepared_at += Duration::from_micros(settings.startup * u64::from(starts_slowly));
         let of_member = member_settings(id, settings, sites, understands, rng.usize(1..=6));
         // Two standbys must draw different owners for their switches.
         let seed = if source.is_some() { rng.u64(..) } else { id };

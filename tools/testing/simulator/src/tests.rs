@@ -208,7 +208,7 @@ fn finds_clocks_that_are_too_fast() {
 
 #[test]
 fn finds_a_lease_whose_time_runs_while_nobody_can_renew_it() {
-    finds(Canary::HiddenStartup, 0);
+    finds(Canary::HiddenStartup, 81);
 }
 
 #[test]

@@ -31,7 +31,7 @@ use urd_start::member_list;
 use urd_store::View;
 use urd_store::auth::TokenChange;
 use urd_store::lease::LeaseChange;
-use urd_store::members::{FIRST_INDEX, Members};
+use urd_store::members::Members;
 use urd_store::storage::SnapshotExport;
 use urd_wal::disk::memory::MemoryDisk;
 
@@ -117,7 +117,7 @@ pub(super) struct SimulatedWorld {
     /// When its process began.
     begun: Instant,
     /// Until then, the process admits no clients.
-    prepared_at: Instant,
+    pub(super) prepared_at: Instant,
     pub(super) effects: RefCell<Effects>,
     /// Whether there is memory pressure, and for how long that stays so.
     memory: Cell<(bool, Instant)>,
@@ -183,8 +183,6 @@ impl SimulatedWorld {
         now: Instant,
     ) -> Self {
         let views = vec![published.view.clone()];
-        let is_restart = published.last_index > FIRST_INDEX;
-        let prepared_at = now + Duration::from_micros(settings.startup * u64::from(is_restart));
         let peers =
             Peers { connected: Members::clone(published.view.members()), ..Peers::default() };
         Self {
@@ -193,7 +191,7 @@ impl SimulatedWorld {
             rng: RefCell::new(Rng::with_seed(seed)),
             now: Cell::new(now),
             begun: now,
-            prepared_at,
+            prepared_at: now,
             memory: Cell::new((false, now)),
             effects: RefCell::new(Effects { views, ..Effects::default() }),
             publication: Arc::new(Publication::new(published)),
