@@ -18,6 +18,7 @@ cat /dev/zero >m2/filler 2>/dev/null
 is_full() { put_random "key$RANDOM" 500000; metric 2 urd_disk_full | grep -q ' 1$'; }
 eventually is_full
 finds 1 'disk of m2 is full'
+raises UrdDiskFull full-disk
 rm m2/filler
 is_cured
 
@@ -25,6 +26,7 @@ mount --bind -o ro archive archive
 is_failing() { put_random key 10; metric 1 urd_archive_failing | grep -q ' 1$'; }
 eventually is_failing
 finds 1 'm1 cannot write its archive'
+raises UrdArchiveFailing backup
 follow_advice
 umount --lazy archive
 is_cured

@@ -11,6 +11,7 @@ up 12
 eventually are_ready 1 2 || wrong "two of three form no cluster"
 up 0
 finds 1 'different histories' 'm1 refuses m0' 'Delete nothing' 'm1 is serving; keys: 0' 'm0 is not serving; keys: 1'
+raises UrdHistoryConflict history
 ETCDCTL_ENDPOINTS=$(url 1) finds 1 'm0 was not compared'
 ETCDCTL_USER= finds 2 'different histories'
 end_members TERM 0

@@ -11,10 +11,13 @@ grep -q quota-backend-bytes urd-doctor.json && ! grep -qE 'private-|hunter2' urd
 
 end_members KILL 2
 finds 1 'm2 is down' 'm1 cannot reach it.*refused' 'do not restart'
+raises UrdMemberDown member
+raises UrdQuorumAtRisk member
 logs 0 '"warn".*lost TCP streaming connection' || wrong "no warning of the lost member"
 
 end_members KILL 1
 finds 2 'quorum is lost' 'reaches 1 of 3' 'm1 is down'
+raises UrdNoLeader quorum
 grep -q 'systemctl start' report && wrong "a command bypasses the conditions of [quorum]"
 ETCDCTL_USER= finds 2 'quorum is lost'
 grep -qE 'm[12]|https' report && wrong "a guest sees the members"

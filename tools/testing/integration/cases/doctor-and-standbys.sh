@@ -1,7 +1,6 @@
 #!/bin/bash
 # Two standbys follow one source. Only one can take over, and the other leaves the source read-only.
 . "$(dirname "$0")/doctor-preamble.sh"
-alone() { up "$1" --initial-cluster="m$1=https://127.0.0.1:$((P + 10 * $1))" "${@:2}"; }
 on() { ETCDCTL_ENDPOINTS=$(url "$1") "${@:2}"; }
 alone 0
 is_cured

@@ -15,6 +15,7 @@ is_cured
 
 issue 1 5
 finds 1 'm1.crt on m1 expires in [45] days'
+raises UrdCertificateExpires certificate
 issue 1 365
 is_cured
 
