@@ -50,8 +50,9 @@ groups:
           description: 'Writes and linearizable reads fail on this member. Run `urdctl doctor` to see whether it can reach a quorum.'
           runbook: docs/operating/runbooks.md#no-leader
 
+      # `increase` extrapolates, so three changes give slightly more than 3.
       - alert: UrdLeaderChanges
-        expr: increase(etcd_server_leader_changes_seen_total{job="urd"}[15m]) > 3
+        expr: increase(etcd_server_leader_changes_seen_total{job="urd"}[15m]) > 3.5
         labels:
           severity: warning
         annotations:
@@ -145,8 +146,11 @@ groups:
           description: 'The 99th percentile of the round-trip time is {{ $value | humanizeDuration }}.'
           runbook: docs/operating/runbooks.md#the-network-is-slow
 
+      # With a low limit, a member stops accepting clients at three quarters of it.
       - alert: UrdFewDescriptorsLeft
-        expr: process_open_fds{job="urd"} / process_max_fds{job="urd"} > 0.8
+        expr: |
+          process_open_fds{job="urd"} / process_max_fds{job="urd"} > 0.8
+            or process_open_fds{job="urd"} / (process_max_fds{job="urd"} < 750) >= 0.75
         for: 5m
         labels:
           severity: warning

@@ -64,7 +64,7 @@ pub(super) fn symptoms(facts: &Facts, kind: SymptomKind) -> Vec<String> {
                 format!("{name} has seen {count} leader changes in the last 15 minutes")
             }
             SymptomKind::LostAuditLines => {
-                format!("{name} has lost {count} lines in the last 10 minutes")
+                format!("lines that {name} has lost in the last 10 minutes: {count}")
             }
             SymptomKind::FailedCalls => {
                 format!("{share} of the recent {subject} calls on {name} have failed")

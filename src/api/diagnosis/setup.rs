@@ -225,7 +225,15 @@ pub(super) fn notes(facts: &Facts) -> Vec<String> {
             format!("{} runs Urd {}, which supports only some checks", facts.name(id), it.version)
         })
         .collect();
+    let is_old = |it: &MemberReport| {
+        it.upkeep.is_some_and(|it| it.has_archive && it.archive_age > ARCHIVE_DELAY_SECONDS_MAX)
+    };
     let fixed = [
+        (
+            facts.reports().any(|(_, it)| is_old(it)) && archives(facts).is_none(),
+            "An archive is over 15 minutes behind because of its --archive-interval, so raise the \
+             threshold of UrdArchiveOld",
+        ),
         (
             facts.connected_voters == facts.quorum()
                 && facts.connected_voters < facts.voters

@@ -12,5 +12,5 @@ cat /dev/zero >audit/filler 2>/dev/null
 # A long key fills the rest of the log's last page.
 has_lost_lines() { put_random "$(printf %01000d 0)" 10; metric 0 urd_audit_lines_lost_total | grep -qv ' 0$'; }
 eventually has_lost_lines || wrong "no line is lost"
-raises UrdAuditLinesLost audit 'm0 has lost [0-9]* lines'
+raises UrdAuditLinesLost audit 'lines that m0 has lost'
 right

@@ -32,9 +32,23 @@ macro_rules! cases {
 }
 
 cases! {
+    alerts {
+        alerts_and_a_healthy_cluster,
+        alerts_and_a_slow_disk,
+        alerts_and_a_slow_network,
+        alerts_and_an_old_archive,
+        alerts_and_damage,
+        alerts_and_descriptors,
+        alerts_and_elections,
+        alerts_and_failed_requests,
+        alerts_and_lag,
+        alerts_and_missing_targets,
+        alerts_and_the_audit_log,
+    }
     api {
         gateway_takes_null,
         large_answer_to_go_client,
+        lease_outlasts_a_slow_start,
         leases_without_checkpoints,
         reflection,
         requests_with_a_half_close,
@@ -90,9 +104,11 @@ cases! {
         member_with_a_stalled_device,
         new_member_beside_a_full_volume,
         reserved_space_is_refused,
+        snapshot_that_does_not_fit,
         volume_full_of_own_data,
     }
     doctor {
+        doctor_and_client_urls,
         doctor_and_disks,
         doctor_and_histories,
         doctor_and_lost_members,
@@ -101,6 +117,7 @@ cases! {
         doctor_and_startup,
         doctor_and_the_network,
         doctor_and_the_setup,
+        doctor_and_tokens,
         du_accounts_for_the_quota,
         du_and_top,
     }
@@ -118,6 +135,7 @@ cases! {
         arbiter_and_serving_learner,
         different_numbers_of_shards,
         leader_that_is_gone,
+        log_is_offered_after_restarts,
         members_with_equal_flags,
         new_member_in_a_snapshot,
         removed_member_ends_well,
@@ -207,6 +225,7 @@ cases! {
         locks_after_a_switch_from_urd,
         switch_during_an_upgrade,
         restore_beside_its_former_cluster,
+        restore_is_repeated,
         restore_of_a_crashed_member,
         restores_by_etcd_form_one_timeline,
         restores_form_one_timeline,

@@ -248,8 +248,8 @@ fn silent_endpoints(are_all_silent: bool) -> Finding {
         .advise("Check --endpoints and the TLS flags, and list all members there: the others may be working")
         .run("On the member's host, see whether it runs; with systemd", "systemctl status urd")
         .advise(
-            "A member that is joining, or is repairing, restoring or converting its data, responds only \
-             at its --listen-metrics-urls. Try that address, or read its log",
+            "A member that is joining, or is repairing, restoring or converting its data, or has no file \
+             descriptors left, responds only at its --listen-metrics-urls. Try that address, or read its log",
         )
 }
 
