@@ -1,5 +1,6 @@
 #!/bin/bash
 # Each release of etcd is migrated and rolled back by its carrier, under load.
+# shellcheck disable=SC2317 # Some functions are called only through others, such as `eventually`.
 . "$(dirname "$0")/releases-preamble.sh"
 switch() {
     soon at 0 takeover status
@@ -10,9 +11,9 @@ migrate() {
     local n
     begin_load 0
     for n in 0 1 2; do
-        end_members KILL $n
-        ETCD_TAKEOVER_PASSWORD=secret start_members $n "${FLAGS[@]}" --carried-etcd "$ETCD" --takeover-user root
-        soon at $n get leased
+        end_members KILL "$n"
+        ETCD_TAKEOVER_PASSWORD=secret start_members "$n" "${FLAGS[@]}" --carried-etcd "$ETCD" --takeover-user root
+        soon at "$n" get leased
     done
     soon at 0 takeover status
     # These are the releases that let a guest list the members.

@@ -1,5 +1,6 @@
 #!/bin/bash
 # Each release of etcd is migrated live under load, and restored from a snapshot of Urd. Urd restores a snapshot of it, too.
+# shellcheck disable=SC2317 # Some functions are called only through others, such as `eventually`.
 . "$(dirname "$0")/releases-preamble.sh"
 # Replaces the data of the three members by the snapshot, with the tool $1.
 restore_all() {
@@ -7,7 +8,7 @@ restore_all() {
     for n in 0 1 2; do
         rm -r "$T/m$n"
         ETCDCTL_USER='' must "$1" snapshot restore "$T/snapshot" --data-dir "$T/m$n" --name "m$n" --initial-cluster "$THREE" \
-            --initial-advertise-peer-urls "$(peer $n)"
+            --initial-advertise-peer-urls "$(peer "$n")"
     done
 }
 migrate() {

@@ -1,4 +1,5 @@
 # Shared by the cases each-etcd-*.sh, which migrate a cluster of three in and back.
+# shellcheck shell=bash
 #
 # URD_TEST_ETCDS lists the binaries of etcd to try, separated by spaces. Each needs its etcdutl, or for 3.4 its etcdctl, beside it.
 . "$(dirname "$0")/preamble.sh"
@@ -58,7 +59,8 @@ check() {
         grep -v denied "$T/outcomes" | sort | comm -23 - "$T/keys$n" | grep -m 3 . && failed "member $n lacks these writes"
         awk '/denied/ { print $1 " " }' "$T/outcomes" | grep -m 3 -Ff - "$T/keys$n" && failed "member $n has denied writes"
     done
-    soon at "$1" lease timetolive --keys "$lease" && grep -q 'TTL(600s).*leased' "$T/out" || failed "the lease is lost"
+    soon at "$1" lease timetolive --keys "$lease"
+    grep -q 'TTL(600s).*leased' "$T/out" || failed "the lease is lost"
     ETCDCTL_USER=agent:secret soon at "$1" put reports-by-hand value
     ETCDCTL_USER=agent:secret at "$1" get leased >/dev/null 2>&1 && failed "agent may read"
     soon at "$1" member list
@@ -71,7 +73,8 @@ populate() {
     local command
     start_etcd 01 --initial-cluster "m0=$(peer 0),m1=$(peer 1)"
     soon at 0 member add m2 --learner --peer-urls "$(peer 2)"
-    local learner=$(grep -oP 'Member +\K\w+' "$T/out")
+    local learner
+    learner=$(grep -oP 'Member +\K\w+' "$T/out")
     start_etcd 2 --initial-cluster-state existing
     soon at 0 member promote "$learner"
     must at 0 lease grant 600
@@ -79,6 +82,7 @@ populate() {
     [ -z "$has_v2" ] || must v2 0 -X PUT -d value=of-v2
     for command in "put leased value --lease $lease" 'user add root:secret' 'user grant-role root root' 'user add agent:secret' \
         'role add agent' 'role grant-permission agent write reports --prefix' 'user grant-role agent agent' 'auth enable'; do
+        # shellcheck disable=SC2086 # It has several words.
         must at 0 $command
     done
     export ETCDCTL_USER=root:secret
