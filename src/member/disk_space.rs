@@ -16,14 +16,14 @@
 //! After a snapshot has not fitted, the member asks the leader to send none until enough space is
 //! free. A compaction may shrink the snapshot instead, so it also accepts an offer now and then.
 
-use std::fmt::{self, Display};
+use std::fmt::Display;
 use std::time::{Duration, Instant};
 
 use urd_base::ids::Index;
-use urd_base::size::show_size;
 use urd_wal::disk::Disk;
 use urd_wal::{Log, PreparedSegment};
 
+use crate::space_shortage::SpaceShortage;
 use crate::waiters::MemberDriver;
 use crate::world::{MemberEvent, World};
 
@@ -32,35 +32,6 @@ use crate::world::{MemberEvent, World};
 const FULL_DISK_RETRY: Duration = Duration::from_secs(1);
 /// How long a member declines snapshots while its free space does not grow.
 const SNAPSHOT_RETRY: Duration = Duration::from_secs(60);
-/// A snapshot that has failed needs at least this much more than was free, whatever its estimate.
-const SNAPSHOT_SHORTAGE_MIN: u64 = 4 << 20;
-
-/// The snapshot at `index` does not fit on the disk.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct SpaceShortage {
-    index: Index,
-    needed_bytes: u64,
-    free_bytes: u64,
-}
-
-impl SpaceShortage {
-    pub(super) async fn measure(disk: &impl Disk, index: Index, estimated_bytes: u64) -> Self {
-        let free_bytes = disk.free_bytes().await;
-        let needed_bytes = estimated_bytes.max(free_bytes + SNAPSHOT_SHORTAGE_MIN);
-        Self { index, needed_bytes, free_bytes }
-    }
-
-    fn missing_bytes(self) -> u64 {
-        self.needed_bytes.saturating_sub(self.free_bytes)
-    }
-}
-
-impl Display for SpaceShortage {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let [needed, free] = [self.needed_bytes, self.free_bytes].map(show_size);
-        write!(f, "no space for the snapshot: it needs {needed}, and {free} is free")
-    }
-}
 
 /// Whether the log and the checkpoints find free space, and when to try again.
 #[derive(Default)]

@@ -82,6 +82,7 @@ pub mod serving;
 mod settings;
 pub mod slow;
 pub mod snapshots;
+mod space_shortage;
 pub mod stages;
 mod stall_policy;
 mod stopping;

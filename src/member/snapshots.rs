@@ -35,7 +35,7 @@ use crate::raft::received_snapshot;
 use crate::waiters::MemberDriver;
 use crate::world::{Installed, Measurement, MemberEvent, World};
 
-pub use crate::disk_space::SpaceShortage;
+pub use crate::space_shortage::SpaceShortage;
 pub use crate::world::ArrivedSnapshot;
 
 /// The snapshot that this member has received and not installed yet.

@@ -21,13 +21,13 @@ use urd_wal::{CompletedWrite, EarlierSegment, PreparedSegment, WriteError};
 
 use crate::applied::PassResults;
 use crate::condition::Condition;
-use crate::disk_space::SpaceShortage;
 use crate::lease_request::{LeaseRequest, LeaseResponse};
 use crate::peer_request::{PeerRequest, PeerResponse};
 use crate::published::Published;
 use crate::raft::{EntriesFromDisk, PendingLogWrite, RetentionReport};
 use crate::settings::MemberSettings;
 use crate::slow::SlowEntry;
+use crate::space_shortage::SpaceShortage;
 use crate::stages::EntryStages;
 use crate::supersession::Supersession;
 use crate::waiters::{RequestKey, Ticket};

@@ -70,7 +70,7 @@ pub fn dispatch<N: ApiNode>(node: &Rc<N>, mut call: Call) {
         return call.reply.fail(required_auth::unmet_error());
     }
     if node.state().migration.is_on() {
-        migration::dispatch(node, call);
+        migration::dispatch(node, call, serve_here);
     } else if node.is_auth_enabled() {
         access::admit(node, call, serve_here);
     } else {
@@ -85,7 +85,10 @@ fn serve_here<N: ApiNode>(node: &Rc<N>, call: Call) {
         QueueAgent::new(
             node,
             credentials,
-            Routes { authenticating: dispatch, already_authenticated: migration::serve },
+            Routes {
+                authenticating: dispatch,
+                already_authenticated: |node, call| migration::serve(node, call, serve_here),
+            },
         )
     };
     match method {

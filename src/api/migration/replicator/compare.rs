@@ -24,7 +24,9 @@ use urd_store::migration::{MigratedCompaction, MigratedLease, Phase, Settled, St
 use urd_store::{Checked, View};
 
 use super::entries::lease_steps;
-use super::{Interruption, MigratingMember, MigrationMeasurement, Replicator, UntilInterrupted};
+use super::host::{MigratingMember, MigrationMeasurement};
+use super::interruption::{Interruption, UntilInterrupted};
+use super::state::Replicator;
 
 const COMPARISON_INTERVAL: Duration = Duration::from_secs(1);
 /// How often the leader checks, between two comparisons, whether a switch waits for the last one.

@@ -16,7 +16,10 @@ use urd_store::migration::{Divergence, Step};
 use urd_store::watch::{event, for_each_change};
 use urd_store::{Checked, View};
 
-use super::{Interruption, MigratingMember, NEWEST, Replicator, is_compacted};
+use super::host::MigratingMember;
+use super::interruption::Interruption;
+use super::probes::{NEWEST, is_compacted};
+use super::state::Replicator;
 
 const COMPARED_REVISIONS: i64 = 8;
 /// A larger value might never arrive in time on a slow link, so only its revision is compared.

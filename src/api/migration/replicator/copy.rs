@@ -15,12 +15,14 @@ use urd_proto::etcdserverpb as pb;
 use urd_rpc::method::Method;
 use urd_store::KeyRecord;
 use urd_store::migration::{
-    Change, Clear, Copied, MigratedLease, MigratedUsers, MigrationRecord, SourceSnapshot, Step,
+    Change, Clear, Copied, MigratedLease, MigratedUsers, SourceSnapshot, Step,
 };
 use urd_store::watch::{CHANGE_COST_BYTES, for_each_change};
 
 use super::entries::{ChangeEntries, lease_steps};
-use super::{Interruption, MigratingMember, Replicator, SnapshotFiles};
+use super::host::{MigratingMember, SnapshotFiles};
+use super::interruption::Interruption;
+use super::state::Replicator;
 
 /// The file of the one snapshot that is being downloaded or saved.
 pub(super) const TEMPORARY_FILE: &str = "etcd-snapshot.part";
@@ -146,10 +148,6 @@ impl<M: MigratingMember> Replicator<M> {
             // Earlier releases do not know this flag in the migration record.
             is_marked: version.has(Feature::MigrationHold),
         }))
-    }
-
-    pub(super) fn migration_record(&self) -> Result<MigrationRecord, Interruption> {
-        self.member.view().migration_record().copied().ok_or(Interruption::PhaseChanged)
     }
 
     /// Removes the data that this cluster has copied from etcd, by a series of raft entries. This

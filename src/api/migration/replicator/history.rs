@@ -10,7 +10,9 @@ use urd_base::ids::{Index, Revision};
 use urd_base::version::Feature;
 use urd_store::migration::{Source, Step};
 
-use super::{Interruption, MigratingMember, Position, Replicator};
+use super::host::MigratingMember;
+use super::interruption::Interruption;
+use super::state::{Position, Replicator};
 
 impl<M: MigratingMember> Replicator<M> {
     /// Also records the index in the source's log up to which all changes are copied. Fails if the

@@ -12,9 +12,10 @@ use urd_base::ids::LeaseId;
 use urd_base::throttle::Throttle;
 use urd_store::migration::{Release, Step};
 
-use super::{
-    Interruption, LEADER_CHECK_INTERVAL, MigratingMember, MigrationMeasurement, NEWEST, Replicator,
-};
+use super::host::{MigratingMember, MigrationMeasurement};
+use super::interruption::Interruption;
+use super::probes::NEWEST;
+use super::state::{LEADER_CHECK_INTERVAL, Replicator};
 use crate::migration::watchers;
 
 const EXPIRY_POLL_INTERVAL: Duration = Duration::from_millis(500);

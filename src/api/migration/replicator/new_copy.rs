@@ -13,7 +13,9 @@ use urd_store::View;
 use urd_store::migration::{MigrationRecord, Step};
 
 use super::copy::{TEMPORARY_FILE, Temporary};
-use super::{Interruption, MigratingMember, PAUSE_MAX, Replicator, SnapshotFiles};
+use super::host::{MigratingMember, SnapshotFiles};
+use super::interruption::Interruption;
+use super::state::{PAUSE_MAX, Replicator};
 
 const PREFIX: &str = "former-copy-";
 const KEPT_FILES: usize = 2;

@@ -8,7 +8,8 @@ use urd_base::ids::{Revision, Term};
 use urd_base::version::Feature;
 use urd_store::migration::{Change, MigrationRequest, StagedStep, Step};
 
-use super::{Interruption, MigratingMember};
+use super::host::MigratingMember;
+use super::interruption::Interruption;
 
 const PENDING_STEPS_MAX: usize = 4;
 

@@ -2,21 +2,28 @@
 
 use std::cell::RefCell;
 use std::io::{self, Write};
+use std::path::PathBuf;
 use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::SystemTime;
+use std::time::{Duration, Instant, SystemTime};
 
 use bytes::Bytes;
 use futures_lite::future::{block_on, pending, poll_once};
 use prost::Message;
 use tokio::sync::oneshot;
+use urd_base::ids::Index;
+use urd_formats::etcd::EtcdFileError;
 use urd_formats::etcd::bolt::read::Database;
 use urd_proto::authpb::User;
-use urd_store::Store;
+use urd_proto::etcdserverpb as pb;
+use urd_rpc::method::Method;
+use urd_rpc::status::Status;
 use urd_store::command::{Batch, BatchBuilder, Command};
 use urd_store::migration::{Changes, Copied, MigratedUsers, MigrationRequest};
+use urd_store::{Damage, Store};
 
+use super::proposals::Proposals;
 use super::*;
 use crate::migration::Migration;
 use crate::migration::source::{PerEndpoint, Responses, SourceCall, SourceLink, UnusableEndpoint};

@@ -11,23 +11,20 @@ use futures_lite::future::{or, pending, poll_once};
 use futures_lite::{Stream, StreamExt};
 use urd_base::ids::Revision;
 use urd_proto::etcdserverpb::watch_request::RequestUnion;
-use urd_proto::etcdserverpb::{
-    RangeRequest, RangeResponse, WatchCreateRequest, WatchRequest, WatchResponse,
-};
+use urd_proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
 use urd_proto::mvccpb::Event;
 use urd_proto::mvccpb::event::EventType;
 use urd_rpc::method::Method;
 use urd_rpc::status::Status;
-use urd_store::migration::{Change, Changes, MigrationRecord, Phase, Step};
+use urd_store::migration::{Change, Changes, Step};
 
 use super::entries::ChangeEntries;
-use super::{
-    Interruption, LEADER_CHECK_INTERVAL, MigratingMember, NEWEST, Replicator, UntilInterrupted,
-};
+use super::host::MigratingMember;
+use super::interruption::{Interruption, UntilInterrupted};
+use super::probes::ALL_KEYS;
+use super::state::{LEADER_CHECK_INTERVAL, Replicator};
 use crate::migration::source::CALL_TIMEOUT;
 
-/// The key `\0`. As both the key and the range end of a request, it selects all keys.
-const ALL_KEYS: &[u8] = &[0];
 /// Once the changes received from etcd reach this size, no further watch responses are batched with
 /// them.
 const COLLECTED_BYTES_MAX: usize = 1 << 20;
@@ -112,58 +109,6 @@ impl<M: MigratingMember> Replicator<M> {
             self.member.sleep(LEADER_CHECK_INTERVAL).await;
         }
         Ok(())
-    }
-
-    /// Fails unless this member leads, and the phase is following or switching.
-    pub(super) fn progress_while_following(&self) -> Result<MigrationRecord, Interruption> {
-        if !self.leads() {
-            return Err(Interruption::NotLeading);
-        }
-        let migration_record = self.migration_record()?;
-        match migration_record.phase() {
-            Phase::Following | Phase::Switching => Ok(migration_record),
-            Phase::Copying | Phase::Aborted => Err(Interruption::PhaseChanged),
-        }
-    }
-
-    /// Checks that etcd can read `revision`, which proves that no later change is compacted.
-    pub(super) async fn check_readable(&self, revision: Revision) -> Result<(), Interruption> {
-        match self.is_readable(revision).await {
-            Ok(true) => Ok(()),
-            Ok(false) => Err(Interruption::Compacted),
-            // etcd is before a revision that was copied from it, so it has lost data.
-            Err(status) if super::is_future(&status) => {
-                let etcd_revision = self.source_revision().await?;
-                Err(Interruption::Lost { found: etcd_revision, copied: revision })
-            }
-            Err(status) => Err(status.into()),
-        }
-    }
-
-    pub(super) async fn is_readable(&self, revision: Revision) -> Result<bool, Status> {
-        match self.probe_read(revision).await {
-            Ok(_) => Ok(true),
-            Err(status) if super::is_compacted(&status) => Ok(false),
-            Err(status) => Err(status),
-        }
-    }
-
-    /// etcd's newest revision, by a linearizable read.
-    pub(super) async fn source_revision(&self) -> Result<Revision, Status> {
-        let response = self.probe_read(NEWEST).await?;
-        Ok(Revision(response.header.map_or(0, |header| header.revision)))
-    }
-
-    /// A cheap linearizable read of the key `\0` at etcd, at `revision` or [`NEWEST`]. Callers use
-    /// only the header or error.
-    pub(super) async fn probe_read(&self, revision: Revision) -> Result<RangeResponse, Status> {
-        let request = RangeRequest {
-            key: ALL_KEYS.into(),
-            revision: revision.0,
-            keys_only: true,
-            ..RangeRequest::default()
-        };
-        self.client.unary(Method::Range, request).await
     }
 }
 

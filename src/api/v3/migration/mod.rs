@@ -45,13 +45,14 @@ use self::common::{NO_CLIENT, within_ask_timeout};
 pub use self::forwarding::catch_up;
 use self::forwarding::{forward_call, is_for_etcd};
 pub use self::guard::guard;
+use super::access;
 use super::answers::respond_in_task;
 use super::requests::decode;
-use super::{access, serve_here};
-use crate::node::{ApiNode, LeaderAccess, LogAccess, MaintenanceAccess, StateAccess};
+use crate::node::{ApiNode, LeaderAccess, LogAccess, MaintenanceAccess, Serve, StateAccess};
 
 /// Finds the user of a call during a migration, and serves it.
-pub(super) fn dispatch<N: ApiNode>(node: &Rc<N>, call: Call) {
+pub(super) fn dispatch<N: ApiNode>(node: &Rc<N>, call: Call, serve_here: impl Serve<N> + Copy) {
+    let serve = move |node: &Rc<N>, call| serve(node, call, serve_here);
     if awaits_etcd_users(&**node) {
         admission::admit(node, call, serve);
     } else if node.is_auth_enabled() {
@@ -62,12 +63,12 @@ pub(super) fn dispatch<N: ApiNode>(node: &Rc<N>, call: Call) {
 }
 
 /// Passes an admitted call to etcd or to this member's service. The migration may have ended since.
-pub(super) fn serve<N: ApiNode>(node: &Rc<N>, call: Call) {
+pub(super) fn serve<N: ApiNode>(node: &Rc<N>, call: Call, serve_here: impl Serve<N> + Copy) {
     if !node.state().migration.is_on() {
         serve_here(node, call);
     } else if is_for_etcd(call.method, &call.message) {
         // If the migration ends before etcd has the call, it comes back here.
-        forward_call(node, call, serve);
+        forward_call(node, call, move |node: &Rc<N>, call| serve(node, call, serve_here));
     } else if lacks_data(&**node, call.method) {
         call.reply.fail(Unavailable::Incomplete.into());
     } else {
@@ -121,14 +122,14 @@ pub(super) fn call<N: ApiNode>(
 ) {
     // The task outlives a cancelled call, so a switch is never left half done.
     respond_in_task(node, reply, async move |node, _| match method {
-        Method::MigrationStatus => status(&**node, decode(&message)?).await,
+        Method::MigrationStatus => report(&**node, decode(&message)?).await,
         Method::MigrationFinish => finish(node, decode(&message)?).await,
         Method::MigrationRelease => release(node, decode(&message)?).await,
         _ => abort(node, decode(&message)?).await,
     });
 }
 
-async fn status<N: LeaderAccess>(node: &N, _: urdpb::StatusRequest) -> Result<Encoded, Status> {
+async fn report<N: LeaderAccess>(node: &N, _: urdpb::StatusRequest) -> Result<Encoded, Status> {
     Ok(Encoded::new(&status::status(node).await?))
 }
 

@@ -393,9 +393,10 @@ impl Import {
         entry: &WalEntry,
     ) -> Result<Option<Command>, ImportError> {
         let had_peers = self.decoder.members.members.len() > 1;
-        let enforces_nospace = self.decoder.enforces_nospace == Some(true);
-        let request = LoggedRequest { store, command, caller, had_peers, enforces_nospace };
         let is_only_copy = self.is_new_cluster || !had_peers;
+        // In doubt, the only copy gets the result that a restart of etcd would give it.
+        let enforces_nospace = self.decoder.enforces_nospace.unwrap_or(is_only_copy);
+        let request = LoggedRequest { store, command, caller, had_peers, enforces_nospace };
         let mut command = match request.outcome(&self.decoder.releases, is_only_copy)? {
             Outcome::Rejected => return Ok(None),
             Outcome::Accepted(command) => command,

@@ -23,7 +23,14 @@ impl Newcomer {
         // An empty directory fits any log, and a restored one only a log that began with its data.
         self.record.restored_from?;
         if member.bootstrap.as_ref().is_some_and(|it| self.record.has_first_data_of(it)) {
-            return None;
+            // Members that are all restored again must form a new cluster, although a former one
+            // still runs. So a member that has been met starts over only in a working cluster.
+            let own_id = self.plan.identity.member;
+            let known = member.handshake_identity.directory_ids.get(&own_id);
+            let has_served = member.members.iter().any(|it| it.id == own_id.0 && has_run(it));
+            let is_shut_out = known.is_some_and(|it| *it != self.record.directory_id)
+                && (has_served || !member.has_leader);
+            return is_shut_out.then(|| Absence::Other(Wait::RepeatedRestore.to_string()));
         }
         let log = describe_log(member.handshake_identity.log);
         Some(Absence::Other(format!(

@@ -62,9 +62,14 @@ eventually at 1 put key newer >/dev/null 2>&1 || wrong "the cluster takes no wri
 eventually has_value 0 newer || wrong "the first member lacks the write"
 end_members KILL 1 2
 restore 1 2
-start_members 12
-for n in 1 2; do
-    eventually waits $n || wrong "a restore is admitted after a write: $(last_words "$T/m$n.log")"
-done
+start_members 1
+eventually waits 1 || wrong "a restore is admitted after a write: $(last_words "$T/m1.log")"
 [ "$(at 0 get key --consistency s --print-value-only)" = newer ] || wrong "the first member has lost its write"
+
+# A quorum of restored members begins a timeline of its own, and leaves the log of the first member alone.
+start_members 2
+eventually logs 0 'different histories' || wrong "the restores join the former cluster: $(last_words "$T/m0.log")"
+end_members KILL 0 1 2
+start_members 0 --force-new-cluster
+eventually has_value 0 newer || wrong "the first member has lost its write to the restores"
 right

@@ -6,7 +6,10 @@ start_standby() { start_members 012 --migrate-from="http://127.0.0.1:$((C + 30))
 prints() { grep -q -- "$1" <(at "${@:2}" 2>&1); }
 # Lets the source compact past the standby, after it has grown by more than the followers have room for.
 outgrow_standby() {
+    # Files that the members would delete later must not add to their room.
+    for n in 1 2; do at "$n" defrag --command-timeout 60s >/dev/null || wrong "no defragmentation"; done
     end_members TERM 0 1 2
+    find "$T/m1" "$T/m2" -name '*.spare' -delete
     for n in {1..100}; do head -c 1400000 /dev/urandom | at 3 put "$1$n" >/dev/null; done
     at 3 put key "$1" && at 3 compaction "$(at 3 get key -w json | grep -oP '"revision":\K\d+')" || wrong "no compaction"
     for disk in "$T/m1" "$T/m2"; do mount -o "remount,size=$(($(du -sm "$disk" | cut -f 1) + 140))M" "$disk"; done
