@@ -37,10 +37,6 @@ const META_KEY: &[u8] = &[3];
 /// be twenty times as long. The product's own limits guarantee that for its segments.
 const MESSAGE_BYTES: u64 = SEGMENT_BYTES_MIN as u64 / 32;
 
-/// Every proposal must fit a segment, and a varied transaction may have many long values. For the
-/// product's sizes, `urd_base::limits` asserts that.
-const VARIED_SEGMENT_BYTES_MIN: u32 = 256 << 10;
-
 const FLUSH_POLLS: u32 = 100;
 /// Far more polls than the slowest disk needs for a start.
 const DRIVE_POLLS_MAX: u32 = 10_000_000;
@@ -244,14 +240,9 @@ impl SimulatedMember {
         self.incarnation += 1;
         let options = self.options(settings);
         let segment_bytes = if self.sites.acts(Site::SmallSegments) {
-            SEGMENT_BYTES_MIN
+            settings.smallest_segment_bytes()
         } else {
-            settings.segment_bytes
-        };
-        let segment_bytes = if settings.scale.is_varied {
-            segment_bytes.max(VARIED_SEGMENT_BYTES_MIN)
-        } else {
-            segment_bytes
+            settings.usual_segment_bytes()
         };
         let has_peers = settings.members > 1;
         let facts =
@@ -336,7 +327,7 @@ type LogEnd = (u64, Option<Vec<u8>>);
 
 /// The end of the log on a disk, or why it cannot be opened.
 fn log_end(disk: MemoryDisk, settings: &Settings) -> Option<Result<LogEnd, String>> {
-    let options = urd_wal::LogOptions { segment_bytes: settings.segment_bytes, salt: 0 };
+    let options = urd_wal::LogOptions { segment_bytes: settings.usual_segment_bytes(), salt: 0 };
     let opened = drive(&disk, Log::open(disk.clone(), options))?;
     let opened = opened.map_err(|error| error.to_string());
     Some(opened.map(|(log, found)| (log.last_index(), found.hard_state)))

@@ -11,6 +11,9 @@ use super::violation::ClusterChecker;
 
 pub(super) const BLOCK: u32 = 4096;
 pub(super) const SEGMENT_BYTES_MIN: u32 = 16 * BLOCK;
+/// Every proposal must fit a segment, and a varied transaction may have many long values. For the
+/// product's sizes, `urd_base::limits` asserts that.
+const VARIED_SEGMENT_BYTES_MIN: u32 = 256 << 10;
 /// `--max-txn-ops`. The background load's transactions have up to this many puts.
 pub(super) const TXN_OPS: usize = 48;
 
@@ -398,6 +401,14 @@ impl Settings {
             settings.sharpen(canary);
         }
         settings
+    }
+
+    pub(super) fn smallest_segment_bytes(&self) -> u32 {
+        if self.scale.is_varied { VARIED_SEGMENT_BYTES_MIN } else { SEGMENT_BYTES_MIN }
+    }
+
+    pub(super) fn usual_segment_bytes(&self) -> u32 {
+        self.segment_bytes.max(self.smallest_segment_bytes())
     }
 
     /// In half of the seeds, a member that lags behind the window gets a snapshot.

@@ -95,8 +95,10 @@ impl SimulatedCluster {
             store.begin_cluster(&known.to_vec())?;
             fingerprints.push(DataFingerprint::of(&store.view())?);
             store.record_bootstrap(log)?;
-            let options =
-                LogOptions { segment_bytes: self.settings.segment_bytes, salt: rng.u64(..) };
+            let options = LogOptions {
+                segment_bytes: self.settings.usual_segment_bytes(),
+                salt: rng.u64(..),
+            };
             drive(disk, write_member(disk, store, options)).expect(POWER)?;
         }
         // The new cluster's members refuse the connections of the old one.
@@ -126,8 +128,10 @@ impl SimulatedCluster {
             let mut store = backup.restore(disk, self.settings.scale.engine, 0, changes)?;
             store.begin_cluster(&self.first)?;
             store.record_bootstrap(log)?;
-            let options =
-                LogOptions { segment_bytes: self.settings.segment_bytes, salt: rng.u64(..) };
+            let options = LogOptions {
+                segment_bytes: self.settings.usual_segment_bytes(),
+                salt: rng.u64(..),
+            };
             drive(disk, write_member(disk, store, options)).expect(POWER)?;
         }
         Ok(())

@@ -93,7 +93,7 @@ impl SimulatedCluster {
             state: RefCell::default(),
         };
         let options = urd_wal::LogOptions {
-            segment_bytes: self.settings.segment_bytes,
+            segment_bytes: self.settings.usual_segment_bytes(),
             salt: self.rng.u64(..),
         };
         let first = Index((id <= self.settings.members).into());
