@@ -26,6 +26,8 @@ pub enum EtcdChange {
     LimitsNestedPuts,
     /// Permissions and alarms are enforced in whatever order alarms were raised and disarmed.
     KeepsChecksUnderAlarms,
+    /// The database records the last entry that it reflects, even if that changed no key.
+    RecordsEveryIndex,
     /// All members run a transaction's reads. Before, only the member that responded did, and the
     /// others applied the transaction even if a read failed.
     ReadsOnAllMembers,
@@ -38,13 +40,14 @@ pub enum EtcdChange {
 const NEVER: u32 = u32::MAX;
 
 impl EtcdChange {
-    const ALL: [Self; 9] = [
+    const ALL: [Self; 10] = [
         Self::ValidatesPermissions,
         Self::RootRevokesAnyLease,
         Self::ChecksNestedTxns,
         Self::ChecksTxnPuts,
         Self::LimitsNestedPuts,
         Self::KeepsChecksUnderAlarms,
+        Self::RecordsEveryIndex,
         Self::ReadsOnAllMembers,
         Self::PromotesUpdatedLearners,
         Self::RequiresLogins,
@@ -59,6 +62,7 @@ impl EtcdChange {
             Self::ChecksTxnPuts => [44, 30, 11, 0],
             Self::LimitsNestedPuts => [NEVER, 33, 14, 1],
             Self::KeepsChecksUnderAlarms => [NEVER, NEVER, 0, 0],
+            Self::RecordsEveryIndex => [NEVER, 0, 0, 0],
             Self::ReadsOnAllMembers => [NEVER, NEVER, NEVER, 0],
             Self::PromotesUpdatedLearners => [NEVER, 31, 12, 0],
         };

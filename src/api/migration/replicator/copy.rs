@@ -135,8 +135,11 @@ impl<M: MigratingMember> Replicator<M> {
         let version = self.member.view().members().version();
         let roles: Vec<Role> = restore::messages(database, buckets::AUTH_ROLES)?;
         let lacks_key = |role: &Role| role.key_permission.iter().any(|it| it.key.is_empty());
-        if roles.iter().any(lacks_key) && !version.has(Feature::InvalidPermissions) {
-            return Err(Interruption::PermissionWithoutKey);
+        if !version.has(Feature::InvalidPermissions)
+            && let Some(role) = roles.iter().find(|it| lacks_key(it))
+        {
+            let role = String::from_utf8_lossy(&role.name).into_owned();
+            return Err(Interruption::PermissionWithoutKey { role });
         }
         let (is_enabled, revision) = restore::auth(database)?;
         Ok(Step::Users(MigratedUsers {

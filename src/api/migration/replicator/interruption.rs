@@ -48,10 +48,10 @@ pub(super) enum Interruption {
     )]
     BehindFirstCopy { found: Revision, copied: Revision },
     #[error(
-        "a role of the source has a permission without a key, which this cluster could honour until all its members run \
-         this release: start or upgrade them, or revoke the permission"
+        "the source's role {role:?} has a permission without a key, which this cluster could honour until all its members run \
+         this release: start or upgrade them, or delete the role and create it again without that permission"
     )]
-    PermissionWithoutKey,
+    PermissionWithoutKey { role: String },
     #[error("etcd has newer revisions, but its watch does not report them")]
     Silent,
     #[error(

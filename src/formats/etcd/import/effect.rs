@@ -95,9 +95,8 @@ pub(super) struct EntryDecoder {
     pub(super) conf_state: Option<ConfState>,
     /// Whether the v3 requests after `consistent_index` are decoded.
     pub(super) decodes_v3: bool,
-    /// Before 3.6, etcd forgets `NOSPACE` when `CORRUPT` is disarmed. `None` if the entries so far do
-    /// not show whether that has happened.
-    pub(super) enforces_nospace: Option<bool>,
+    /// Whether an entry so far has disarmed `CORRUPT`, whether or not the database has that entry.
+    pub(super) has_disarmed_corrupt: bool,
     /// Index of the last raft entry that etcd applied to its database. v3 requests up to that index
     /// are skipped.
     pub(super) consistent_index: u64,
@@ -131,13 +130,8 @@ impl EntryDecoder {
         let v2_effect = match EntryContent::decode(entry.data.clone(), hashing)? {
             EntryContent::V3(command, caller) => {
                 if let Command::Alarm(alarm) = &command {
-                    self.enforces_nospace = match (alarm.action(), alarm.alarm()) {
-                        (AlarmAction::Activate, AlarmType::Nospace) => {
-                            self.enforces_nospace.or(Some(true))
-                        }
-                        (AlarmAction::Deactivate, AlarmType::Corrupt) => Some(false),
-                        _ => self.enforces_nospace,
-                    };
+                    self.has_disarmed_corrupt |= alarm.action() == AlarmAction::Deactivate
+                        && alarm.alarm() == AlarmType::Corrupt;
                 }
                 let effect = EntryEffect { caller, ..EntryEffect::of(command) };
                 return Ok(if hashing.is_some() { effect } else { EntryEffect::default() });

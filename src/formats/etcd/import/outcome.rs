@@ -6,6 +6,7 @@
 //! all releases that may have written the log are tried, and they must agree.
 
 use urd_base::etcd_release::{EtcdChange, EtcdRelease};
+use urd_proto::etcdserverpb::alarm_request::AlarmAction;
 use urd_proto::etcdserverpb::request_op::Request as Op;
 use urd_proto::etcdserverpb::{AlarmType, RangeRequest, RequestOp, TxnRequest};
 use urd_store::auth::{self, AuthRequest, Caller};
@@ -30,6 +31,28 @@ pub(super) enum Outcome {
     Unknown(Doubt),
 }
 
+/// The alarms that would have blocked a request which the replay has applied.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct PassedAlarms {
+    nospace: bool,
+    corrupt: bool,
+}
+
+impl PassedAlarms {
+    pub(super) fn add(&mut self, accepted: &Command) {
+        self.nospace |= grows(accepted, true);
+        self.corrupt |= accepted.rules().is_blocked_by_corruption;
+    }
+
+    fn contains(self, alarm: AlarmType) -> bool {
+        match alarm {
+            AlarmType::Nospace => self.nospace,
+            AlarmType::Corrupt => self.corrupt,
+            _ => false,
+        }
+    }
+}
+
 /// A request, and the state in which etcd applied it.
 pub(super) struct LoggedRequest<'a> {
     pub(super) store: &'a Store,
@@ -37,8 +60,9 @@ pub(super) struct LoggedRequest<'a> {
     pub(super) caller: Option<&'a Caller>,
     /// Whether etcd's cluster had more than one member.
     pub(super) had_peers: bool,
-    /// Whether the log shows that etcd has not forgotten a `NOSPACE` alarm since it was raised.
+    /// Whether to assume that etcd has not forgotten a `NOSPACE` alarm since it was raised.
     pub(super) enforces_nospace: bool,
+    pub(super) passed: PassedAlarms,
 }
 
 impl LoggedRequest<'_> {
@@ -89,6 +113,15 @@ impl LoggedRequest<'_> {
         }
         match &mut command {
             Command::Txn(txn) => keep_only_reads_that_can_fail(txn),
+            // The database may have this entry already, so that the alarm was raised until now.
+            Command::Alarm(alarm)
+                if alarm.action() == AlarmAction::Deactivate
+                    && !release.has(EtcdChange::RecordsEveryIndex)
+                    && !self.store.has_alarm(alarm.alarm())
+                    && self.passed.contains(alarm.alarm()) =>
+            {
+                return Ok(Outcome::Unknown(Doubt::Alarm));
+            }
             Command::LeaseGrant(grant) if validate::lease_grant(grant).is_err() => {
                 return Ok(Outcome::Rejected);
             }

@@ -15,7 +15,7 @@ use urd_store::v2::{Counts, EventNode};
 use super::effect::{EntryDecoder, EntryEffect, LearnerLimit, to_member_message};
 use super::error::ImportError;
 use super::members::EtcdMembers;
-use super::outcome::{LoggedRequest, Outcome};
+use super::outcome::{LoggedRequest, Outcome, PassedAlarms};
 use crate::etcd::buckets::EtcdMember;
 use crate::etcd::snap::EtcdRaftSnapshot;
 use crate::etcd::v2::{MalformedV2, NodeSpace, V2Contents};
@@ -266,14 +266,15 @@ impl<'a> Replay<'a> {
             releases,
             conf_state,
             decodes_v3,
-            enforces_nospace: None,
+            has_disarmed_corrupt: false,
             consistent_index,
             imports_v2_keys,
             learner_limit,
         };
         let lease_ttl_min = settings.lease_ttl_min;
+        let passed = PassedAlarms::default();
         let mut import =
-            Import { decoder, is_new_cluster, lease_ttl_min, v3_entries: 0, assumed: 0 };
+            Import { decoder, is_new_cluster, lease_ttl_min, passed, v3_entries: 0, assumed: 0 };
         match &snapshot {
             Some(snapshot) => import.load_v2(store, &snapshot.data)?,
             // Without a `.snap` file, v2's store begins empty.
@@ -299,6 +300,7 @@ struct Import {
     /// Whether all members of Urd get their data from this one replay.
     is_new_cluster: bool,
     lease_ttl_min: i64,
+    passed: PassedAlarms,
     v3_entries: u64,
     assumed: u64,
 }
@@ -394,9 +396,11 @@ impl Import {
     ) -> Result<Option<Command>, ImportError> {
         let had_peers = self.decoder.members.members.len() > 1;
         let is_only_copy = self.is_new_cluster || !had_peers;
-        // In doubt, the only copy gets the result that a restart of etcd would give it.
-        let enforces_nospace = self.decoder.enforces_nospace.unwrap_or(is_only_copy);
-        let request = LoggedRequest { store, command, caller, had_peers, enforces_nospace };
+        // Before 3.6, etcd forgets `NOSPACE` when `CORRUPT` is disarmed, which may have happened
+        // before this log begins. The only copy gets the result that a restart of etcd would give it.
+        let enforces_nospace = is_only_copy && !self.decoder.has_disarmed_corrupt;
+        let passed = self.passed;
+        let request = LoggedRequest { store, command, caller, had_peers, enforces_nospace, passed };
         let mut command = match request.outcome(&self.decoder.releases, is_only_copy)? {
             Outcome::Rejected => return Ok(None),
             Outcome::Accepted(command) => command,
@@ -408,6 +412,9 @@ impl Import {
                 return Err(ImportError::UnknownOutcome { index: entry.index, doubt });
             }
         };
+        if !is_only_copy {
+            self.passed.add(&command);
+        }
         // etcd raises a short TTL when it applies the entry, so its log has the requested one.
         if let Command::LeaseGrant(grant) = &mut command {
             grant.ttl = grant.ttl.max(self.lease_ttl_min);

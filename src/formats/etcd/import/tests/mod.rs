@@ -179,7 +179,9 @@ fn translated_entries_have_the_same_result_as_committed_ones() {
     ];
     let results = (1..=entries.len() as u64).map(|commit| {
         let log = log_of(&entries, HardState { term: 2, vote: 1, commit });
-        let (mut store, Continuation { state, tail, .. }) = resume(&log, 0, &[]);
+        let replay = Replay { minors: 6..=6, ..Replay::of_log(&log, None) };
+        let (mut store, Continuation { state, tail, .. }) =
+            resume_with(replay, &ReplaySettings::default(), &[]).unwrap();
         assert_eq!(state, HardState { term: 3, vote: 0, commit }, "the last entry has a new term");
         assert!(store.applied().0 <= commit && store.applied().0 + tail.len() as u64 == 15);
         for (at, batch) in tail {

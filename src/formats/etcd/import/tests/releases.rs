@@ -172,7 +172,17 @@ fn a_check_that_etcd_may_have_skipped_under_an_alarm_is_refused() {
     }
     let refused_put = by("agent", &Command::Put(put_of("y")));
     let requests = with_users([key, alarm(AlarmType::Nospace), refused_put, by("root", &delete)]);
-    check(3, &requests, &[("3.4", Ok(0))]);
+    check(1, &requests, &[("3.4", Ok(0))]);
+    check(3, &requests, &[("3.4", Err(Doubt::Alarm)), ("3.6", Ok(0))]);
+}
+
+#[test]
+fn a_database_of_3_4_may_lack_an_alarm_that_rejected_earlier_entries() {
+    let disarm = AlarmRequest { action: 2, member_id: 1, alarm: AlarmType::Nospace.into() };
+    let disarm = request(10, &disarm);
+    check(3, &[put("a"), disarm.clone()], &[("3.4", Err(Doubt::Alarm)), ("3.5", Ok(1))]);
+    check(3, &[disarm.clone(), put("a")], &[("3.4", Ok(1))]);
+    check(3, &[put("a"), alarm(AlarmType::Nospace), disarm], &[("3.4", Ok(1))]);
 }
 
 #[test]
@@ -180,7 +190,7 @@ fn etcd_may_have_forgotten_nospace_when_corrupt_was_disarmed() {
     let disarm = AlarmRequest { action: 2, member_id: 1, alarm: AlarmType::Corrupt.into() };
     let requests =
         [alarm(AlarmType::Nospace), alarm(AlarmType::Corrupt), request(10, &disarm), put("a")];
-    check(3, &requests, &[("3.5", Err(Doubt::Alarm)), ("3.6", Ok(0))]);
+    check(1, &requests, &[("3.5", Err(Doubt::Alarm)), ("3.6", Ok(0))]);
 }
 
 #[test]
