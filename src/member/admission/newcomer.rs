@@ -279,6 +279,7 @@ impl Newcomer {
         find_own_id: impl FnOnce(&RunningMember) -> Option<MemberId>,
     ) -> NewcomerStep {
         let mut running = Vec::new();
+        let mut former = Vec::new();
         let mut ready_peers = Vec::new();
         let mut missing = Vec::new();
         let others: Vec<InitialMember> = self.other_bootstrap_peers().cloned().collect();
@@ -287,7 +288,10 @@ impl Newcomer {
                 MemberIdentity { member: MemberId(other.id), ..self.plan.identity };
             let reason = match reply {
                 Ok(AdmissionResponse::Running(member)) => match self.reason_not_to_join(&member) {
-                    Some(reason) => reason,
+                    Some(reason) => {
+                        former.extend(self.is_of_former_restore(&member).then_some(member));
+                        reason
+                    }
                     None => {
                         running.push(member);
                         continue;
@@ -316,6 +320,9 @@ impl Newcomer {
         }
         if !running.is_empty() {
             self.has_met_cluster = true;
+            // They may be the only ones who know that this member's id has voted in that log.
+            former.retain(|one| running.iter().any(|other| joining::have_same_log(one, other)));
+            running.extend(former);
             return match self.plan.role {
                 NewcomerRole::Restorer => NewcomerStep::SkipRestore,
                 NewcomerRole::BootstrapPeer | NewcomerRole::Joiner => {

@@ -371,6 +371,34 @@ fn a_restore_may_be_repeated_only_if_no_former_directory_can_have_led() {
 }
 
 #[test]
+fn a_member_that_has_met_a_former_restore_is_heard_unless_a_quorum_starts_over() {
+    let restored = |id, directory_id| {
+        let record = DirectoryIdentity::of_restored(DirectoryId(directory_id), &store(None));
+        Newcomer::new(plan(id, false), record.unwrap(), directory_id)
+    };
+    // The bootstrap does not know the directory of member 1, which started late.
+    let mut former = restored(1, 7);
+    attempt(&mut former, &mut [restored(2, 2), restored(3, 3)]);
+    let mut bootstrap = former.record().bootstrap.clone();
+    bootstrap.as_mut().unwrap().directory_ids.remove(&MemberId(1));
+    let member = |id, met: &[(u64, u64)], has_leader| {
+        let Ok(AdmissionResponse::Running(member)) = running(id, met) else { unreachable!() };
+        let bootstrap = bootstrap.clone();
+        Ok(AdmissionResponse::Running(RunningMember { bootstrap, has_leader, ..member }))
+    };
+    let step = |replies: [AdmissionReply; 2]| {
+        let mut own = restored(1, 10);
+        own.begin();
+        own.receive(replies.into(), Duration::ZERO, |_| None)
+    };
+    let restored_again = || Ok(restored(3, 30).respond(&AdmissionRequest::Status));
+    let refusal = NewcomerStep::Wait(Wait::RepeatedRestore);
+    assert_eq!(step([member(2, &[(1, 7)], false), member(3, &[], false)]), refusal);
+    assert_eq!(step([member(2, &[(1, 7)], true), restored_again()]), refusal);
+    assert_ne!(step([member(2, &[(1, 7)], false), restored_again()]), refusal);
+}
+
+#[test]
 fn members_that_restore_by_themselves_skip_to_one_revision() {
     let restored = || {
         let mut store = store(None);

@@ -23,20 +23,23 @@ impl Newcomer {
         // An empty directory fits any log, and a restored one only a log that began with its data.
         self.record.restored_from?;
         if member.bootstrap.as_ref().is_some_and(|it| self.record.has_first_data_of(it)) {
-            // Members that are all restored again must form a new cluster, although a former one
-            // still runs. So a member that has been met starts over only in a working cluster.
-            let own_id = self.plan.identity.member;
-            let known = member.handshake_identity.directory_ids.get(&own_id);
-            let has_served = member.members.iter().any(|it| it.id == own_id.0 && has_run(it));
-            let is_shut_out = known.is_some_and(|it| *it != self.record.directory_id)
-                && (has_served || !member.has_leader);
-            return is_shut_out.then(|| Absence::Other(Wait::RepeatedRestore.to_string()));
+            let is_former = self.is_of_former_restore(member);
+            return is_former.then(|| Absence::Other(Wait::RepeatedRestore.to_string()));
         }
         let log = describe_log(member.handshake_identity.log);
         Some(Absence::Other(format!(
             "it runs with other data ({log}). Either restore it from the same backup and with the same tool as this member, or \
              move the data directory of this member away and let it join"
         )))
+    }
+
+    /// Whether `member` has no leader, and has met this member with the directory of an earlier
+    /// restore. A quorum that is restored again forms a new cluster without it.
+    pub(super) fn is_of_former_restore(&self, member: &RunningMember) -> bool {
+        let known = member.handshake_identity.directory_ids.get(&self.plan.identity.member);
+        self.record.restored_from.is_some()
+            && !member.has_leader
+            && known.is_some_and(|it| *it != self.record.directory_id)
     }
 
     /// Takes the id that the `running` members list for this process, unless that id has run on
@@ -229,15 +232,16 @@ impl Newcomer {
     }
 }
 
+pub(super) fn have_same_log(one: &RunningMember, other: &RunningMember) -> bool {
+    one.cluster == other.cluster
+        && may_be_same_log(one.handshake_identity.log, other.handshake_identity.log)
+        && one.handshake_identity.nonces.fork(&other.handshake_identity.nonces).is_none()
+}
+
 /// Selects the members that a new process joins: all of `running` if they share one raft log, or
 /// else those of the only log that has a leader. `None` if the logs differ, and none or several
 /// have a leader.
 fn members_of_joinable_log(mut running: Vec<RunningMember>) -> Option<Vec<RunningMember>> {
-    let have_same_log = |one: &RunningMember, other: &RunningMember| {
-        one.cluster == other.cluster
-            && may_be_same_log(one.handshake_identity.log, other.handshake_identity.log)
-            && one.handshake_identity.nonces.fork(&other.handshake_identity.nonces).is_none()
-    };
     if let Some(with_leader) = running.iter().find(|member| member.has_leader).cloned() {
         running.retain(|member| member.has_leader || have_same_log(member, &with_leader));
     }
