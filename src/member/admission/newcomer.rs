@@ -6,6 +6,7 @@
 //! other newcomers. After each of these calls, a changed [record](Newcomer::record) must be durable
 //! before anything is sent.
 
+mod abandoned;
 mod join_plan;
 mod joining;
 mod repeated_join;
@@ -279,19 +280,19 @@ impl Newcomer {
         find_own_id: impl FnOnce(&RunningMember) -> Option<MemberId>,
     ) -> NewcomerStep {
         let mut running = Vec::new();
-        let mut former = Vec::new();
         let mut ready_peers = Vec::new();
         let mut missing = Vec::new();
+        let abandoned = self.members_of_abandoned_logs(&replies);
         let others: Vec<InitialMember> = self.other_bootstrap_peers().cloned().collect();
         for (other, reply) in others.into_iter().zip(replies) {
             let expected_identity =
                 MemberIdentity { member: MemberId(other.id), ..self.plan.identity };
             let reason = match reply {
+                Ok(AdmissionResponse::Running(member)) if abandoned.contains(&member.member) => {
+                    wait::Absence::Other("it runs the cluster of an earlier restore".to_owned())
+                }
                 Ok(AdmissionResponse::Running(member)) => match self.reason_not_to_join(&member) {
-                    Some(reason) => {
-                        former.extend(self.is_of_former_restore(&member).then_some(member));
-                        reason
-                    }
+                    Some(reason) => reason,
                     None => {
                         running.push(member);
                         continue;
@@ -320,9 +321,6 @@ impl Newcomer {
         }
         if !running.is_empty() {
             self.has_met_cluster = true;
-            // They may be the only ones who know that this member's id has voted in that log.
-            former.retain(|one| running.iter().any(|other| joining::have_same_log(one, other)));
-            running.extend(former);
             return match self.plan.role {
                 NewcomerRole::Restorer => NewcomerStep::SkipRestore,
                 NewcomerRole::BootstrapPeer | NewcomerRole::Joiner => {

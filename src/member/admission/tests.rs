@@ -394,8 +394,21 @@ fn a_member_that_has_met_a_former_restore_is_heard_unless_a_quorum_starts_over()
     let restored_again = || Ok(restored(3, 30).respond(&AdmissionRequest::Status));
     let refusal = NewcomerStep::Wait(Wait::RepeatedRestore);
     assert_eq!(step([member(2, &[(1, 7)], false), member(3, &[], false)]), refusal);
-    assert_eq!(step([member(2, &[(1, 7)], true), restored_again()]), refusal);
-    assert_ne!(step([member(2, &[(1, 7)], false), restored_again()]), refusal);
+    assert_eq!(step([member(2, &[(1, 7)], false), restored_again()]), refusal);
+    let both = [(1, 7), (3, 3)];
+    assert_eq!(step([member(2, &both, true), restored_again()]), refusal);
+    assert!(matches!(step([member(2, &both, false), restored_again()]), NewcomerStep::Ask { .. }));
+
+    // The cluster has grown to five, so it can elect a leader without the restored members.
+    let Ok(AdmissionResponse::Running(mut grown)) = member(2, &both, false) else { unreachable!() };
+    grown.members.extend([4, 5].map(|id| Member { id, ..Member::default() }));
+    assert_eq!(step([Ok(AdmissionResponse::Running(grown)), restored_again()]), refusal);
+
+    // Member 3 runs the new log already, and has no leader until this member joins it.
+    let Ok(AdmissionResponse::Running(mut new)) = member(3, &[], false) else { unreachable!() };
+    new.handshake_identity = identity(Some(LogId { timeline: Timeline(8), ..LOG }), &[(3, 30)]);
+    let joined = step([member(2, &both, false), Ok(AdmissionResponse::Running(new))]);
+    assert!(matches!(joined, NewcomerStep::Admitted(_)), "{joined:?}");
 }
 
 #[test]

@@ -23,23 +23,13 @@ impl Newcomer {
         // An empty directory fits any log, and a restored one only a log that began with its data.
         self.record.restored_from?;
         if member.bootstrap.as_ref().is_some_and(|it| self.record.has_first_data_of(it)) {
-            let is_former = self.is_of_former_restore(member);
-            return is_former.then(|| Absence::Other(Wait::RepeatedRestore.to_string()));
+            return None;
         }
         let log = describe_log(member.handshake_identity.log);
         Some(Absence::Other(format!(
             "it runs with other data ({log}). Either restore it from the same backup and with the same tool as this member, or \
              move the data directory of this member away and let it join"
         )))
-    }
-
-    /// Whether `member` has no leader, and has met this member with the directory of an earlier
-    /// restore. A quorum that is restored again forms a new cluster without it.
-    pub(super) fn is_of_former_restore(&self, member: &RunningMember) -> bool {
-        let known = member.handshake_identity.directory_ids.get(&self.plan.identity.member);
-        self.record.restored_from.is_some()
-            && !member.has_leader
-            && known.is_some_and(|it| *it != self.record.directory_id)
     }
 
     /// Takes the id that the `running` members list for this process, unless that id has run on
