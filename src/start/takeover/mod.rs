@@ -37,7 +37,8 @@
 //!
 //! One member may have an entry's result from etcd's database, while another applies its
 //! translation. So the translation must have etcd's result, and depend only on the log before it
-//! (`etcd::import`).
+//! (`etcd::import`). etcd's own members can differ too, so each member later compares its keys with
+//! the others' ([`UNCOMPARED_FILE`]).
 //!
 //! A member that was added and has not received the entry that adds it drops its log, and joins
 //! like a new member. No leader has counted on that log.
@@ -95,9 +96,13 @@ use self::files::TakeOverPaths;
 use self::last_switch::LastSwitch;
 use self::raft_end::RaftEnd;
 use crate::admission::disk_file;
-use crate::data_dir::{DataDirError, etcd_paths, free_bytes, has_log, log_owner};
+use crate::data_dir::{DataDirError, etcd_paths, free_bytes, has_log, log_owner, replace};
 use crate::error::RunError;
 use crate::new_member::NewMember;
+
+/// An empty file in the state directory, which exists until a majority is known to have the same
+/// keys as this member has converted.
+pub const UNCOMPARED_FILE: &str = "uncompared";
 
 /// The text that the log and failed health probes show while etcd's data are converted.
 pub(super) const STATUS: &str = "taking over the data of etcd";
@@ -295,6 +300,7 @@ impl<'a> LockedEtcdData<'a> {
         let hard_state = HardState { commit: etcd_hard_state.commit, ..hard_state };
         let switch =
             LastSwitch { to: MemberProgram::Urd, term: end.term, revision: store.revision() };
+        replace(&new_member.state_dir(), UNCOMPARED_FILE, &[])?;
         new_member.finish_with(Some(store), &hard_state, &entries)?;
         Ok(switch.write(&self.config.data_dir)?)
     }

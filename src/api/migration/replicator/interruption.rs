@@ -49,7 +49,8 @@ pub(super) enum Interruption {
     BehindFirstCopy { found: Revision, copied: Revision },
     #[error(
         "the source's role {role:?} has a permission without a key, which this cluster could honour until all its members run \
-         this release: start or upgrade them, or delete the role and create it again without that permission"
+         this release: start or upgrade them. Or delete the role, create it without that permission, and grant it to its \
+         users again"
     )]
     PermissionWithoutKey { role: String },
     #[error("etcd has newer revisions, but its watch does not report them")]

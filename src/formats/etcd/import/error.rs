@@ -68,8 +68,8 @@ pub enum ImportError {
 
 /// etcd 3.4 records its position in the log only together with a change.
 const LET_ETCD_APPLY: &str = "Start etcd again without clients, and with a higher --quota-backend-bytes if it is full. Then disarm any \
-    alarms, put one key, and stop etcd with SIGTERM. If etcd's members then differ in `endpoint hashkv`, or a majority already \
-    runs Urd, see docs/migrating/other-ways.md#if-the-log-cannot-be-replayed";
+    alarms, put one key, and stop etcd with SIGTERM. With several members, first read \
+    docs/migrating/other-ways.md#if-the-log-cannot-be-replayed";
 
 /// Why the result of an entry that is not in etcd's database cannot be reproduced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]

@@ -113,11 +113,10 @@ impl LoggedRequest<'_> {
         }
         match &mut command {
             Command::Txn(txn) => keep_only_reads_that_can_fail(txn),
-            // The database may have this entry already, so that the alarm was raised until now.
+            // The database may have this entry already, and so lack an alarm of earlier entries.
             Command::Alarm(alarm)
                 if alarm.action() == AlarmAction::Deactivate
                     && !release.has(EtcdChange::RecordsEveryIndex)
-                    && !self.store.has_alarm(alarm.alarm())
                     && self.passed.contains(alarm.alarm()) =>
             {
                 return Ok(Outcome::Unknown(Doubt::Alarm));

@@ -115,7 +115,7 @@ async fn request_replacement(comparer: &Comparer, member: MemberId) -> bool {
     comparer.transport.request(member, kind, Bytes::new(), comparer.request_timeout).await.is_ok()
 }
 
-fn raise_corrupt_alarm(shard: &Rc<ServerShard>, member: MemberId) {
+pub(super) fn raise_corrupt_alarm(shard: &Rc<ServerShard>, member: MemberId) {
     let request = AlarmRequest {
         action: AlarmAction::Activate.into(),
         member_id: member.0,

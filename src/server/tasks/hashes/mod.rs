@@ -1,10 +1,11 @@
 //! Hashes of the data, and their comparison between members.
 //!
-//! Three checks use one [`Comparer`](comparer::Comparer), and each decides for itself: the leader's
-//! periodic check (`corruption`), the one at startup ([`initial_check`]), and the one after a scrub
-//! (`scrubber`).
+//! Four checks use one [`Comparer`](comparer::Comparer), and each decides for itself: the leader's
+//! periodic check (`corruption`), the one at startup ([`initial_check`]), the one after a migration
+//! (`conversion_check`), and the one after a scrub (`scrubber`).
 
 pub mod comparer;
+pub(crate) mod conversion_check;
 pub(crate) mod corruption;
 pub mod hasher;
 pub mod initial_check;

@@ -248,6 +248,7 @@ cases! {
         takeover_member_by_member,
         takeover_needs_the_release,
         takeover_of_a_restore,
+        takeover_of_differing_members,
         takeover_of_one_member,
         takeover_under_kills,
         takeover_within_the_quota,

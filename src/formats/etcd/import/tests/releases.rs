@@ -182,7 +182,7 @@ fn a_database_of_3_4_may_lack_an_alarm_that_rejected_earlier_entries() {
     let disarm = request(10, &disarm);
     check(3, &[put("a"), disarm.clone()], &[("3.4", Err(Doubt::Alarm)), ("3.5", Ok(1))]);
     check(3, &[disarm.clone(), put("a")], &[("3.4", Ok(1))]);
-    check(3, &[put("a"), alarm(AlarmType::Nospace), disarm], &[("3.4", Ok(1))]);
+    check(3, &[put("a"), alarm(AlarmType::Nospace), disarm], &[("3.4", Err(Doubt::Alarm))]);
 }
 
 #[test]
