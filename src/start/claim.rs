@@ -22,6 +22,7 @@
 //! an interrupted join. The peers judge that in the handshake.
 
 use urd_base::identity::MemberIdentity;
+use urd_base::limits::PEER_RETRY_MAX;
 use urd_base::url;
 use urd_config::{ClusterState, Config, Discovery};
 use urd_member::admission::{Admitted, DirectoryIdentity, NewcomerPlan, NewcomerRole};
@@ -57,17 +58,18 @@ pub struct IdentityClaim {
 
 impl IdentityClaim {
     /// Reads the member's identity from the data directory. A first start derives it from the flags
-    /// and the other members.
+    /// and the other members. It begins no empty cluster if it `expects_data`.
     pub(crate) fn find(
         config: &Config,
         data_dir: &DataDir,
+        expects_data: bool,
         start: StartContext<'_>,
     ) -> Result<Self, RunError> {
         start.manager.starting(session::STATUS);
         let directory_identity = disk_file::read(&config.state_dir())?;
         let claim = match data_dir.stored_identity()? {
             Some(identity) => Self::of_later_start(config, identity, directory_identity, start)?,
-            None => Self::of_first_start(config, directory_identity, start)?,
+            None => Self::of_first_start(config, directory_identity, expects_data, start)?,
         };
         start.stop.check()?;
         Ok(claim)
@@ -142,6 +144,8 @@ impl IdentityClaim {
             let plan = NewcomerPlan {
                 identity: identity.ids(),
                 bootstrap_peers: identity.initial_members.clone(),
+                // Members that were added after an earlier restore need time to dial this one.
+                patience: config.election_timeout.max(2 * PEER_RETRY_MAX),
                 ..session::newcomer_plan(config, NewcomerRole::BootstrapPeer)
             };
             let (_, record_with_log_id) = join_or_bootstrap(config, plan, restored, start)?;
@@ -166,6 +170,7 @@ impl IdentityClaim {
     fn of_first_start(
         config: &Config,
         directory_identity: Option<DirectoryIdentity>,
+        expects_data: bool,
         start: StartContext<'_>,
     ) -> Result<Self, RunError> {
         if config.force_new_cluster {
@@ -193,10 +198,8 @@ impl IdentityClaim {
             return Err(RunError::Wiped);
         }
         let may_bootstrap = config.initial_cluster_state == ClusterState::New && !was_wiped;
-        let plan = session::newcomer_plan(
-            config,
-            if may_bootstrap { NewcomerRole::BootstrapPeer } else { NewcomerRole::Joiner },
-        );
+        let role = if may_bootstrap { NewcomerRole::BootstrapPeer } else { NewcomerRole::Joiner };
+        let plan = NewcomerPlan { expects_data, ..session::newcomer_plan(config, role) };
         let directory_identity = DirectoryIdentity::of_first_start(
             directory_identity,
             disk_file::random_directory_id(&config.state_dir())?,

@@ -80,13 +80,14 @@ pub fn run(config: &Config, start: StartContext<'_>) -> Result<(), RunError> {
 /// With `--require-empty-archive`, refuses to begin an empty cluster unless the archive is known to
 /// have no backup. Call it if the data directory is empty. A member that has restarted itself for a
 /// repair (`had_opened_data`), or that joins a running cluster, begins no cluster and passes.
-pub fn require_empty_archive(config: &Config, start: StartContext<'_>) -> Result<(), RunError> {
-    let Some(archive) = &config.archive else { return Ok(()) };
+/// Returns whether it has passed only because the cluster runs.
+pub fn require_empty_archive(config: &Config, start: StartContext<'_>) -> Result<bool, RunError> {
+    let Some(archive) = &config.archive else { return Ok(false) };
     if !config.unattended.requires_empty_archive || start.restarter.had_opened_data() {
-        return Ok(());
+        return Ok(false);
     }
     if matches!(&archive.destination, Destination::Directory(path) if !path.exists()) {
-        return Ok(());
+        return Ok(false);
     }
     let location = archive.destination.to_string();
     let find_refusal = move || match ArchiveSource::open(Path::new(&location), None) {
@@ -104,7 +105,7 @@ pub fn require_empty_archive(config: &Config, start: StartContext<'_>) -> Result
         Some(reason) if !joins_running_cluster(config, start)? => {
             Err(RunError::ArchiveNotEmpty(reason))
         }
-        _ => Ok(()),
+        refusal => Ok(refusal.is_some()),
     }
 }
 

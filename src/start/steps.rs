@@ -208,6 +208,7 @@ fn start(
     // The ports are tried first, so that a start that cannot listen leaves the data directory
     // unchanged.
     let try_ports = || Listeners::open(config, &certificates, stop).map(drop);
+    let mut expects_data = false;
     match data_step {
         DataStep::TakeOver(etcd_data) => {
             try_ports()?;
@@ -217,9 +218,10 @@ fn start(
         DataStep::Restore => {
             try_ports()?;
             restoring::run(config, start)?;
+            expects_data = true;
             contents::prepare(config, &mut data_dir)?;
         }
-        DataStep::BeginEmpty => restoring::require_empty_archive(config, start)?,
+        DataStep::BeginEmpty => expects_data = restoring::require_empty_archive(config, start)?,
         DataStep::Repair(identity) => match session::run(config, &identity, start)? {
             RepairEnd::Repaired => {}
             RepairEnd::Removed => return Ok(MemberEnd::Removed),
@@ -228,7 +230,7 @@ fn start(
     }
 
     // Step 4: read the member's identity, or derive it at a first start.
-    let claim = IdentityClaim::find(config, &data_dir, start)?;
+    let claim = IdentityClaim::find(config, &data_dir, expects_data, start)?;
     let force_new_cluster = config.force_new_cluster && claim.has_data();
     let config = &Config { force_new_cluster, ..config.clone() };
 

@@ -9,6 +9,7 @@
 mod abandoned;
 mod join_plan;
 mod joining;
+mod later_members;
 mod repeated_join;
 mod wait;
 
@@ -53,6 +54,9 @@ pub struct NewcomerPlan {
     pub role: NewcomerRole,
     /// `--auto-rejoin`: silence proves nothing, and a lost disk is replaced.
     pub rejoins: bool,
+    /// The process has found its cluster running, and has left a backup unused for that reason. It
+    /// helps to bootstrap a restored cluster, but never an empty one.
+    pub expects_data: bool,
     /// How long a majority waits for the other bootstrap peers, which may have data or run an
     /// earlier release.
     pub patience: Duration,
@@ -128,6 +132,8 @@ pub struct Newcomer {
     /// Peers that have reported that they do not run raft. A restorer does not wait for them again.
     known_not_running: BTreeSet<MemberId>,
     has_met_cluster: bool,
+    /// The peer URLs of members that were added after an earlier restore.
+    later_members: BTreeSet<Vec<String>>,
     repeated_join: RepeatedJoin,
 }
 
@@ -154,6 +160,7 @@ impl Newcomer {
             quorum_replied_at: None,
             known_not_running: BTreeSet::new(),
             has_met_cluster: false,
+            later_members: BTreeSet::new(),
             repeated_join: RepeatedJoin::default(),
         }
     }
@@ -175,7 +182,8 @@ impl Newcomer {
     pub fn begin(&mut self) -> NewcomerStep {
         self.phase = Phase::Status;
         self.quorum_replied_at = None;
-        let peers = self.other_bootstrap_peers().map(|other| other.peer_urls.clone()).collect();
+        let initial = self.other_bootstrap_peers().map(|other| &other.peer_urls);
+        let peers = initial.chain(&self.later_members).cloned().collect();
         NewcomerStep::Ask { peers, request: AdmissionRequest::Status }
     }
 
@@ -246,14 +254,15 @@ impl Newcomer {
     }
 
     fn vote_on(&mut self, request: &AdmissionRequest) {
-        let own_identity = self.plan.identity;
+        let NewcomerPlan { identity: own_identity, expects_data, .. } = self.plan;
         let vote = self.record.bootstrap_vote.get_or_insert_with(|| Vote::new(own_identity));
         match request {
             AdmissionRequest::Prepare { cluster, ballot } if *cluster == own_identity.cluster => {
                 vote.promise(*ballot)
             }
             AdmissionRequest::Accept { cluster, ballot, bootstrap }
-                if *cluster == own_identity.cluster =>
+                if *cluster == own_identity.cluster
+                    && (bootstrap.restored_from.is_some() || !expects_data) =>
             {
                 vote.accept(*ballot, bootstrap);
             }
@@ -284,7 +293,14 @@ impl Newcomer {
         let mut missing = Vec::new();
         let abandoned = self.members_of_abandoned_logs(&replies);
         let others: Vec<InitialMember> = self.other_bootstrap_peers().cloned().collect();
-        for (other, reply) in others.into_iter().zip(replies) {
+        for response in replies.iter().flatten() {
+            if let AdmissionResponse::Running(member) = response {
+                self.hear_from(member);
+            }
+        }
+        let has_asked_all = replies.len() == others.len() + self.later_members.len();
+        let mut replies = replies.into_iter();
+        for (other, reply) in others.into_iter().zip(&mut replies) {
             let expected_identity =
                 MemberIdentity { member: MemberId(other.id), ..self.plan.identity };
             let reason = match reply {
@@ -319,6 +335,7 @@ impl Newcomer {
             };
             missing.push((other, reason));
         }
+        running.extend(self.running_later_members(replies, &abandoned));
         if !running.is_empty() {
             self.has_met_cluster = true;
             return match self.plan.role {
@@ -346,7 +363,7 @@ impl Newcomer {
             }
             NewcomerRole::BootstrapPeer => {
                 let since = *self.enough_peers_since.get_or_insert(now);
-                if !missing.is_empty() && now < since + self.plan.patience {
+                if !has_asked_all || !missing.is_empty() && now < since + self.plan.patience {
                     return NewcomerStep::Wait(Wait::Briefly);
                 }
                 self.begin_paxos(ready_peers)
@@ -397,6 +414,9 @@ impl Newcomer {
                 None => return NewcomerStep::Wait(Wait::DifferentBackups),
             },
         };
+        if self.plan.expects_data && bootstrap.restored_from.is_none() {
+            return NewcomerStep::Wait(Wait::NoData);
+        }
         let cluster = self.plan.identity.cluster;
         let request = AdmissionRequest::Accept { cluster, ballot, bootstrap: bootstrap.clone() };
         self.vote_on(&request);

@@ -43,6 +43,7 @@ fn plan(id: u64, rejoins: bool) -> NewcomerPlan {
         bootstrap_peers: [1, 2, 3].map(bootstrap_peer).into(),
         role: NewcomerRole::BootstrapPeer,
         rejoins,
+        expects_data: false,
         patience: Duration::ZERO,
     }
 }
@@ -401,14 +402,47 @@ fn a_member_that_has_met_a_former_restore_is_heard_unless_a_quorum_starts_over()
 
     // The cluster has grown to five, so it can elect a leader without the restored members.
     let Ok(AdmissionResponse::Running(mut grown)) = member(2, &both, false) else { unreachable!() };
-    grown.members.extend([4, 5].map(|id| Member { id, ..Member::default() }));
-    assert_eq!(step([Ok(AdmissionResponse::Running(grown)), restored_again()]), refusal);
+    grown.members.extend([4, 5].map(|id| Member { id, peer_urls: urls(id), ..Member::default() }));
+    assert_eq!(step([Ok(AdmissionResponse::Running(grown.clone())), restored_again()]), refusal);
+
+    // Member 2 is down, and an added member announces itself during an attempt.
+    let added = RunningMember { member: MemberId(4), ..grown };
+    let silent = || Err("silent".to_owned());
+    let mut own = restored(1, 10);
+    own.begin();
+    own.hear_from(&added);
+    let interrupted = own.receive(vec![silent(), restored_again()], Duration::ZERO, |_| None);
+    assert_eq!(interrupted, NewcomerStep::Wait(Wait::Briefly));
+    let mut step_with = |of_member_4| {
+        let peers = [2, 3, 4, 5].map(urls).into();
+        assert_eq!(own.begin(), NewcomerStep::Ask { peers, request: AdmissionRequest::Status });
+        let replies = vec![silent(), restored_again(), of_member_4, silent()];
+        own.receive(replies, Duration::ZERO, |_| None)
+    };
+    assert_eq!(step_with(Ok(AdmissionResponse::Running(added))), refusal);
+    assert!(matches!(step_with(silent()), NewcomerStep::Ask { .. }), "all members have stopped");
 
     // Member 3 runs the new log already, and has no leader until this member joins it.
     let Ok(AdmissionResponse::Running(mut new)) = member(3, &[], false) else { unreachable!() };
     new.handshake_identity = identity(Some(LogId { timeline: Timeline(8), ..LOG }), &[(3, 30)]);
     let joined = step([member(2, &both, false), Ok(AdmissionResponse::Running(new))]);
     assert!(matches!(joined, NewcomerStep::Admitted(_)), "{joined:?}");
+}
+
+#[test]
+fn a_member_that_has_skipped_its_restore_bootstraps_only_a_restored_cluster() {
+    let skipping = |id| {
+        let plan = NewcomerPlan { expects_data: true, ..plan(id, false) };
+        Newcomer::new(plan, DirectoryIdentity::new(DirectoryId(id)), id)
+    };
+    let step = attempt(&mut skipping(1), &mut [newcomer(2, 2, false)]);
+    assert_eq!(step, NewcomerStep::Wait(Wait::NoData));
+    let step = attempt(&mut newcomer(1, 1, false), &mut [skipping(2)]);
+    assert_eq!(step, NewcomerStep::Wait(Wait::Briefly));
+
+    let record = DirectoryIdentity::of_restored(DirectoryId(1), &store(None)).unwrap();
+    let step = attempt(&mut Newcomer::new(plan(1, false), record, 1), &mut [skipping(2)]);
+    assert!(matches!(step, NewcomerStep::Admitted(_)), "{step:?}");
 }
 
 #[test]

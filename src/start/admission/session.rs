@@ -69,6 +69,7 @@ pub fn newcomer_plan(config: &Config, role: NewcomerRole) -> NewcomerPlan {
         bootstrap_peers: config.initial_members(),
         role,
         rejoins: config.auto_rejoin,
+        expects_data: false,
         patience: config.election_timeout,
     }
 }
@@ -385,6 +386,7 @@ impl NewcomerService {
             return Err("this member has not joined the cluster yet".to_owned());
         }
         if let Ok(AdmissionResponse::Running(running)) = wire::decode_response(body) {
+            self.newcomer.borrow_mut().hear_from(&running);
             self.announcements.borrow_mut().insert(running);
             return Ok(Bytes::new());
         }

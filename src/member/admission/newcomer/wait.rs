@@ -25,6 +25,8 @@ pub enum Wait {
     Snapshot,
     /// The members that ran do not respond any more.
     ClusterUnreachable,
+    /// The cluster has stopped since this member found it, and a new one would be empty.
+    NoData,
     /// A quorum may still depend on a former directory of this member.
     LaggingVoters,
     /// This member was restored again, and its former directory may have been in a quorum.
@@ -79,6 +81,10 @@ impl fmt::Display for Wait {
                  discard. See docs/operating/histories.md",
             ),
             Self::ClusterUnreachable => f.write_str("no other member responds any more"),
+            Self::NoData => f.write_str(
+                "the cluster that this member was about to join no longer responds, and the other members have no data. Start \
+                 a member that has data. If none is left, restart this member with --restore-from",
+            ),
             Self::LaggingVoters => f.write_str(
                 "this member has begun to join with another data directory, and can start over once the other voters have \
                  caught up with a leader. If they cannot, replace it with `member remove` and `member add`",

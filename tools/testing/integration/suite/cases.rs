@@ -224,6 +224,7 @@ cases! {
         standby_whose_followers_lack_room,
         locks_after_a_switch_from_urd,
         switch_during_an_upgrade,
+        restore_beside_a_grown_cluster,
         restore_beside_its_former_cluster,
         restore_is_repeated,
         restore_of_a_crashed_member,

@@ -47,6 +47,7 @@ pub(super) fn begin(site: &mut DisasterSite, machine: usize) -> Result<(), Viola
         bootstrap_peers: site.manifest.bootstrap_peers.clone(),
         role,
         rejoins: site.manifest.rejoins && site.bug != Some(Bug::TrustSilence),
+        expects_data: false,
         patience: Duration::from_micros(3 * site.manifest.settings.tick),
     };
     let mut newcomer = Newcomer::new(plan, record, site.rng.u64(..));
