@@ -54,6 +54,10 @@ pub struct BootstrapPeer {
     pub restored_from: Option<DataFingerprint>,
     pub proposed_revision: Option<Revision>,
     pub vote: Vote,
+    /// It has found the cluster running, so its promise must not lead to an empty one. Earlier
+    /// releases neither send nor heed this.
+    #[serde(default)]
+    pub expects_data: bool,
 }
 
 impl BootstrapPeer {

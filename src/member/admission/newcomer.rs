@@ -54,8 +54,7 @@ pub struct NewcomerPlan {
     pub role: NewcomerRole,
     /// `--auto-rejoin`: silence proves nothing, and a lost disk is replaced.
     pub rejoins: bool,
-    /// The process has found its cluster running, and has left a backup unused for that reason. It
-    /// helps to bootstrap a restored cluster, but never an empty one.
+    /// The process has left a backup unused, because it has found its cluster running.
     pub expects_data: bool,
     /// How long a majority waits for the other bootstrap peers, which may have data or run an
     /// earlier release.
@@ -254,15 +253,14 @@ impl Newcomer {
     }
 
     fn vote_on(&mut self, request: &AdmissionRequest) {
-        let NewcomerPlan { identity: own_identity, expects_data, .. } = self.plan;
+        let own_identity = self.plan.identity;
         let vote = self.record.bootstrap_vote.get_or_insert_with(|| Vote::new(own_identity));
         match request {
             AdmissionRequest::Prepare { cluster, ballot } if *cluster == own_identity.cluster => {
                 vote.promise(*ballot)
             }
             AdmissionRequest::Accept { cluster, ballot, bootstrap }
-                if *cluster == own_identity.cluster
-                    && (bootstrap.restored_from.is_some() || !expects_data) =>
+                if *cluster == own_identity.cluster =>
             {
                 vote.accept(*ballot, bootstrap);
             }
@@ -278,6 +276,7 @@ impl Newcomer {
             directory_id: self.record.directory_id,
             restored_from: self.record.restored_from,
             proposed_revision: self.record.proposed_revision,
+            expects_data: self.plan.expects_data,
         }
     }
 
@@ -335,7 +334,10 @@ impl Newcomer {
             };
             missing.push((other, reason));
         }
-        running.extend(self.running_later_members(replies, &abandoned));
+        let later = self.later_members_of_other_logs(replies, &running, &abandoned);
+        if !missing.is_empty() && !later.is_empty() {
+            return NewcomerStep::Wait(Wait::LaterMembers(later));
+        }
         if !running.is_empty() {
             self.has_met_cluster = true;
             return match self.plan.role {
@@ -363,7 +365,7 @@ impl Newcomer {
             }
             NewcomerRole::BootstrapPeer => {
                 let since = *self.enough_peers_since.get_or_insert(now);
-                if !has_asked_all || !missing.is_empty() && now < since + self.plan.patience {
+                if !missing.is_empty() && (!has_asked_all || now < since + self.plan.patience) {
                     return NewcomerStep::Wait(Wait::Briefly);
                 }
                 self.begin_paxos(ready_peers)
@@ -414,8 +416,13 @@ impl Newcomer {
                 None => return NewcomerStep::Wait(Wait::DifferentBackups),
             },
         };
-        if self.plan.expects_data && bootstrap.restored_from.is_none() {
-            return NewcomerStep::Wait(Wait::NoData);
+        let expects_data = |initial: &&InitialMember| {
+            promised.iter().any(|peer| peer.expects_data && peer.id().0 == initial.id)
+        };
+        if bootstrap.restored_from.is_none()
+            && let Some(witness) = self.plan.bootstrap_peers.iter().find(expects_data)
+        {
+            return NewcomerStep::Wait(Wait::NoData { witness: witness.name.clone() });
         }
         let cluster = self.plan.identity.cluster;
         let request = AdmissionRequest::Accept { cluster, ballot, bootstrap: bootstrap.clone() };

@@ -406,21 +406,27 @@ fn a_member_that_has_met_a_former_restore_is_heard_unless_a_quorum_starts_over()
     assert_eq!(step([Ok(AdmissionResponse::Running(grown.clone())), restored_again()]), refusal);
 
     // Member 2 is down, and an added member announces itself during an attempt.
-    let added = RunningMember { member: MemberId(4), ..grown };
+    let mut added = RunningMember { member: MemberId(4), ..grown };
     let silent = || Err("silent".to_owned());
     let mut own = restored(1, 10);
     own.begin();
     own.hear_from(&added);
     let interrupted = own.receive(vec![silent(), restored_again()], Duration::ZERO, |_| None);
     assert_eq!(interrupted, NewcomerStep::Wait(Wait::Briefly));
-    let mut step_with = |of_member_4| {
+    let mut step_with = |of_member_2, of_member_4| {
         let peers = [2, 3, 4, 5].map(urls).into();
         assert_eq!(own.begin(), NewcomerStep::Ask { peers, request: AdmissionRequest::Status });
-        let replies = vec![silent(), restored_again(), of_member_4, silent()];
+        let replies = vec![of_member_2, restored_again(), of_member_4, silent()];
         own.receive(replies, Duration::ZERO, |_| None)
     };
-    assert_eq!(step_with(Ok(AdmissionResponse::Running(added))), refusal);
-    assert!(matches!(step_with(silent()), NewcomerStep::Ask { .. }), "all members have stopped");
+    let waits = NewcomerStep::Wait(Wait::LaterMembers(vec![added.members[3].clone()]));
+    assert_eq!(step_with(silent(), Ok(AdmissionResponse::Running(added.clone()))), waits);
+    let all_stopped = step_with(silent(), silent());
+    assert!(matches!(all_stopped, NewcomerStep::Ask { .. }), "{all_stopped:?}");
+    added.has_leader = true;
+    let of_member_2 = Ok(restored(2, 20).respond(&AdmissionRequest::Status));
+    let all_restored = step_with(of_member_2, Ok(AdmissionResponse::Running(added)));
+    assert!(matches!(all_restored, NewcomerStep::Ask { .. }), "{all_restored:?}");
 
     // Member 3 runs the new log already, and has no leader until this member joins it.
     let Ok(AdmissionResponse::Running(mut new)) = member(3, &[], false) else { unreachable!() };
@@ -435,10 +441,11 @@ fn a_member_that_has_skipped_its_restore_bootstraps_only_a_restored_cluster() {
         let plan = NewcomerPlan { expects_data: true, ..plan(id, false) };
         Newcomer::new(plan, DirectoryIdentity::new(DirectoryId(id)), id)
     };
-    let step = attempt(&mut skipping(1), &mut [newcomer(2, 2, false)]);
-    assert_eq!(step, NewcomerStep::Wait(Wait::NoData));
-    let step = attempt(&mut newcomer(1, 1, false), &mut [skipping(2)]);
-    assert_eq!(step, NewcomerStep::Wait(Wait::Briefly));
+    let waits = |witness: &str| NewcomerStep::Wait(Wait::NoData { witness: witness.to_owned() });
+    assert_eq!(attempt(&mut skipping(1), &mut [newcomer(2, 2, false)]), waits("m1"));
+    let mut empty = newcomer(1, 1, true);
+    assert_eq!(attempt(&mut empty, &mut [newcomer(2, 2, true), skipping(3)]), waits("m3"));
+    assert_eq!(empty.record().bootstrap_vote.as_ref().unwrap().accepted, None);
 
     let record = DirectoryIdentity::of_restored(DirectoryId(1), &store(None)).unwrap();
     let step = attempt(&mut Newcomer::new(plan(1, false), record, 1), &mut [skipping(2)]);

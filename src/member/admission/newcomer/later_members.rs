@@ -1,10 +1,13 @@
 //! A restored newcomer also asks the members that were added after an earlier restore of its backup.
 //!
-//! `--initial-cluster` omits them, yet their cluster may be alive while all initial members are
-//! down or restored again. They dial this member's address, so even a new process hears from them.
+//! `--initial-cluster` omits them, yet they may have a quorum with an initial member that is down.
+//! They dial this member's address, so even a new process hears from them. They can only make it
+//! wait, and not once all initial members take part: the operator has then replaced their cluster.
 
 use urd_base::ids::MemberId;
+use urd_store::members::Member;
 
+use super::joining::have_same_log;
 use super::{AdmissionReply, Newcomer};
 use crate::admission::messages::{AdmissionResponse, RunningMember};
 
@@ -27,18 +30,22 @@ impl Newcomer {
         }
     }
 
-    /// Those of the later members' `replies` that this newcomer must not ignore.
-    pub(super) fn running_later_members(
+    /// The later members among `replies` whose log is neither abandoned nor that of a `running`
+    /// initial member.
+    pub(super) fn later_members_of_other_logs(
         &self,
         replies: impl Iterator<Item = AdmissionReply>,
+        running: &[RunningMember],
         abandoned: &[MemberId],
-    ) -> Vec<RunningMember> {
-        let running = replies.flatten().filter_map(|response| match response {
+    ) -> Vec<Member> {
+        let responders = replies.flatten().filter_map(|response| match response {
             AdmissionResponse::Running(member) => Some(member),
             _ => None,
         });
-        running
+        responders
             .filter(|it| !abandoned.contains(&it.member) && self.reason_not_to_join(it).is_none())
+            .filter(|it| !running.iter().any(|initial| have_same_log(it, initial)))
+            .filter_map(|it| it.members.into_iter().find(|own| own.id == it.member.0))
             .collect()
     }
 }

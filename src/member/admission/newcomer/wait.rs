@@ -4,6 +4,7 @@ use std::fmt;
 
 use urd_base::identity::InitialMember;
 use urd_base::ids::ClusterId;
+use urd_store::members::Member;
 
 /// Scripts search etcd's log for these words.
 const CLUSTER_MISMATCH: &str = "cluster ID mismatch";
@@ -25,8 +26,12 @@ pub enum Wait {
     Snapshot,
     /// The members that ran do not respond any more.
     ClusterUnreachable,
-    /// The cluster has stopped since this member found it, and a new one would be empty.
-    NoData,
+    /// The cluster has stopped since the member `witness` found it, and a new one would be empty.
+    NoData {
+        witness: String,
+    },
+    /// These members were added after an earlier restore, and still run its cluster.
+    LaterMembers(Vec<Member>),
     /// A quorum may still depend on a former directory of this member.
     LaggingVoters,
     /// This member was restored again, and its former directory may have been in a quorum.
@@ -81,10 +86,20 @@ impl fmt::Display for Wait {
                  discard. See docs/operating/histories.md",
             ),
             Self::ClusterUnreachable => f.write_str("no other member responds any more"),
-            Self::NoData => f.write_str(
-                "the cluster that this member was about to join no longer responds, and the other members have no data. Start \
-                 a member that has data. If none is left, restart this member with --restore-from",
+            Self::NoData { witness } => write!(
+                f,
+                "the cluster that {witness} was about to join no longer responds, and the other members have no data. Start a \
+                 member that has data. If none is left, restart {witness} with --restore-from",
             ),
+            Self::LaterMembers(members) => {
+                let urls: Vec<_> = members.iter().map(|it| it.peer_urls.join(",")).collect();
+                write!(
+                    f,
+                    "the cluster of an earlier restore still runs at {}. To keep it, start its other members. To replace it, \
+                     stop all of its members",
+                    urls.join(" and ")
+                )
+            }
             Self::LaggingVoters => f.write_str(
                 "this member has begun to join with another data directory, and can start over once the other voters have \
                  caught up with a leader. If they cannot, replace it with `member remove` and `member add`",
