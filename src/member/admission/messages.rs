@@ -54,7 +54,7 @@ pub struct BootstrapPeer {
     pub restored_from: Option<DataFingerprint>,
     pub proposed_revision: Option<Revision>,
     pub vote: Vote,
-    /// It has found the cluster running, so its promise must not lead to an empty one. Earlier
+    /// It has found the cluster running, so no empty one must begin. Earlier
     /// releases neither send nor heed this.
     #[serde(default)]
     pub expects_data: bool,

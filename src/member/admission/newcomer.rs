@@ -133,6 +133,11 @@ pub struct Newcomer {
     has_met_cluster: bool,
     /// The peer URLs of members that were added after an earlier restore.
     later_members: BTreeSet<Vec<String>>,
+    /// The last attempt has found them running, so this process does not vote either.
+    waits_for_later_members: bool,
+    /// A bootstrap peer, possibly this one, that has [expected data](NewcomerPlan::expects_data).
+    /// It is remembered, because the remedy is to restart it.
+    witness: Option<String>,
     repeated_join: RepeatedJoin,
 }
 
@@ -150,7 +155,9 @@ impl Newcomer {
             bootstrap_vote: Some(vote),
             ..DirectoryIdentity::new(record.directory_id)
         };
+        let own = plan.bootstrap_peers.iter().find(|peer| peer.id == plan.identity.member.0);
         Self {
+            witness: own.filter(|_| plan.expects_data).map(|own| own.name.clone()),
             plan,
             record,
             phase: Phase::Status,
@@ -160,6 +167,7 @@ impl Newcomer {
             known_not_running: BTreeSet::new(),
             has_met_cluster: false,
             later_members: BTreeSet::new(),
+            waits_for_later_members: false,
             repeated_join: RepeatedJoin::default(),
         }
     }
@@ -189,7 +197,9 @@ impl Newcomer {
     pub fn respond(&mut self, request: &AdmissionRequest) -> AdmissionResponse {
         match self.plan.role {
             NewcomerRole::BootstrapPeer => {
-                self.vote_on(request);
+                if !self.waits_for_later_members {
+                    self.vote_on(request);
+                }
                 AdmissionResponse::BootstrapPeer(self.own_state())
             }
             NewcomerRole::Restorer => AdmissionResponse::Restoring,
@@ -317,6 +327,9 @@ impl Newcomer {
                     if peer.vote.identity == expected_identity =>
                 {
                     self.known_not_running.insert(expected_identity.member);
+                    if peer.expects_data {
+                        self.witness.get_or_insert(other.name);
+                    }
                     ready_peers.push(peer);
                     continue;
                 }
@@ -334,9 +347,13 @@ impl Newcomer {
             };
             missing.push((other, reason));
         }
-        let later = self.later_members_of_other_logs(replies, &running, &abandoned);
-        if !missing.is_empty() && !later.is_empty() {
-            return NewcomerStep::Wait(Wait::LaterMembers(later));
+        let rivals = self.sort_later_members(replies, &abandoned, &mut running);
+        self.waits_for_later_members = !missing.is_empty() && !rivals.is_empty();
+        if self.waits_for_later_members {
+            return NewcomerStep::Wait(Wait::LaterMembers(rivals));
+        }
+        if !missing.is_empty() && !has_asked_all {
+            return NewcomerStep::Wait(Wait::Briefly);
         }
         if !running.is_empty() {
             self.has_met_cluster = true;
@@ -365,7 +382,7 @@ impl Newcomer {
             }
             NewcomerRole::BootstrapPeer => {
                 let since = *self.enough_peers_since.get_or_insert(now);
-                if !missing.is_empty() && (!has_asked_all || now < since + self.plan.patience) {
+                if !missing.is_empty() && now < since + self.plan.patience {
                     return NewcomerStep::Wait(Wait::Briefly);
                 }
                 self.begin_paxos(ready_peers)
@@ -416,13 +433,8 @@ impl Newcomer {
                 None => return NewcomerStep::Wait(Wait::DifferentBackups),
             },
         };
-        let expects_data = |initial: &&InitialMember| {
-            promised.iter().any(|peer| peer.expects_data && peer.id().0 == initial.id)
-        };
-        if bootstrap.restored_from.is_none()
-            && let Some(witness) = self.plan.bootstrap_peers.iter().find(expects_data)
-        {
-            return NewcomerStep::Wait(Wait::NoData { witness: witness.name.clone() });
+        if let (None, Some(witness)) = (bootstrap.restored_from, self.witness.clone()) {
+            return NewcomerStep::Wait(Wait::NoData { witness });
         }
         let cluster = self.plan.identity.cluster;
         let request = AdmissionRequest::Accept { cluster, ballot, bootstrap: bootstrap.clone() };

@@ -403,16 +403,32 @@ fn a_member_that_has_met_a_former_restore_is_heard_unless_a_quorum_starts_over()
     // The cluster has grown to five, so it can elect a leader without the restored members.
     let Ok(AdmissionResponse::Running(mut grown)) = member(2, &both, false) else { unreachable!() };
     grown.members.extend([4, 5].map(|id| Member { id, peer_urls: urls(id), ..Member::default() }));
-    assert_eq!(step([Ok(AdmissionResponse::Running(grown.clone())), restored_again()]), refusal);
+    let mut own = restored(1, 10);
+    own.hear_from(&grown);
+    let silent = || Err("silent".to_owned());
+    let replies =
+        vec![Ok(AdmissionResponse::Running(grown.clone())), restored_again(), silent(), silent()];
+    assert_eq!(own.receive(replies, Duration::ZERO, |_| None), refusal);
 
     // Member 2 is down, and an added member announces itself during an attempt.
     let mut added = RunningMember { member: MemberId(4), ..grown };
-    let silent = || Err("silent".to_owned());
     let mut own = restored(1, 10);
     own.begin();
     own.hear_from(&added);
     let interrupted = own.receive(vec![silent(), restored_again()], Duration::ZERO, |_| None);
     assert_eq!(interrupted, NewcomerStep::Wait(Wait::Briefly));
+    let mut waiting = restored(1, 10);
+    waiting.hear_from(&added);
+    let of_added = || Ok(AdmissionResponse::Running(added.clone()));
+    waiting.receive(vec![silent(), silent(), of_added(), silent()], Duration::ZERO, |_| None);
+    let ballot = bootstrap::Ballot { round: 1, proposer: DirectoryId(30) };
+    waiting.respond(&AdmissionRequest::Prepare { cluster: ClusterId(9), ballot });
+    assert_eq!(waiting.record().bootstrap_vote.as_ref().unwrap().promised, None);
+
+    // Only the added member has met the former directory.
+    let replies = vec![member(2, &[], false), silent(), of_added(), silent()];
+    assert_eq!(waiting.receive(replies, Duration::ZERO, |_| None), refusal);
+
     let mut step_with = |of_member_2, of_member_4| {
         let peers = [2, 3, 4, 5].map(urls).into();
         assert_eq!(own.begin(), NewcomerStep::Ask { peers, request: AdmissionRequest::Status });
@@ -446,6 +462,8 @@ fn a_member_that_has_skipped_its_restore_bootstraps_only_a_restored_cluster() {
     let mut empty = newcomer(1, 1, true);
     assert_eq!(attempt(&mut empty, &mut [newcomer(2, 2, true), skipping(3)]), waits("m3"));
     assert_eq!(empty.record().bootstrap_vote.as_ref().unwrap().accepted, None);
+    let after_its_restart = &mut [newcomer(2, 2, true), newcomer(3, 3, true)];
+    assert_eq!(attempt(&mut empty, after_its_restart), waits("m3"));
 
     let record = DirectoryIdentity::of_restored(DirectoryId(1), &store(None)).unwrap();
     let step = attempt(&mut Newcomer::new(plan(1, false), record, 1), &mut [skipping(2)]);

@@ -1,8 +1,8 @@
 //! A restored newcomer also asks the members that were added after an earlier restore of its backup.
 //!
 //! `--initial-cluster` omits them, yet they may have a quorum with an initial member that is down.
-//! They dial this member's address, so even a new process hears from them. They can only make it
-//! wait, and not once all initial members take part: the operator has then replaced their cluster.
+//! They dial this member's address, so even a new process hears from them. By themselves they can
+//! only make it wait, and not once all initial members take part, which replaces their cluster.
 
 use urd_base::ids::MemberId;
 use urd_store::members::Member;
@@ -30,22 +30,26 @@ impl Newcomer {
         }
     }
 
-    /// The later members among `replies` whose log is neither abandoned nor that of a `running`
-    /// initial member.
-    pub(super) fn later_members_of_other_logs(
+    /// Adds the later members among `replies` to the `running` initial members if they share a log.
+    /// Returns those of other logs that are not abandoned.
+    pub(super) fn sort_later_members(
         &self,
         replies: impl Iterator<Item = AdmissionReply>,
-        running: &[RunningMember],
         abandoned: &[MemberId],
+        running: &mut Vec<RunningMember>,
     ) -> Vec<Member> {
-        let responders = replies.flatten().filter_map(|response| match response {
-            AdmissionResponse::Running(member) => Some(member),
-            _ => None,
-        });
-        responders
-            .filter(|it| !abandoned.contains(&it.member) && self.reason_not_to_join(it).is_none())
-            .filter(|it| !running.iter().any(|initial| have_same_log(it, initial)))
-            .filter_map(|it| it.members.into_iter().find(|own| own.id == it.member.0))
-            .collect()
+        let mut rivals = Vec::new();
+        for response in replies.flatten() {
+            let AdmissionResponse::Running(later) = response else { continue };
+            if abandoned.contains(&later.member) || self.reason_not_to_join(&later).is_some() {
+                continue;
+            }
+            if running.iter().any(|it| have_same_log(it, &later)) {
+                running.push(later);
+            } else {
+                rivals.extend(later.members.into_iter().find(|it| it.id == later.member.0));
+            }
+        }
+        rivals
     }
 }
