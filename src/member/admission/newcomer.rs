@@ -348,7 +348,8 @@ impl Newcomer {
             missing.push((other, reason));
         }
         let rivals = self.sort_later_members(replies, &abandoned, &mut running);
-        self.waits_for_later_members = !missing.is_empty() && !rivals.is_empty();
+        self.waits_for_later_members =
+            running.is_empty() && !missing.is_empty() && !rivals.is_empty();
         if self.waits_for_later_members {
             return NewcomerStep::Wait(Wait::LaterMembers(rivals));
         }

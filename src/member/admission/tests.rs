@@ -429,6 +429,14 @@ fn a_member_that_has_met_a_former_restore_is_heard_unless_a_quorum_starts_over()
     let replies = vec![member(2, &[], false), silent(), of_added(), silent()];
     assert_eq!(waiting.receive(replies, Duration::ZERO, |_| None), refusal);
 
+    // An initial member runs another restore, which needs this member for a quorum.
+    let Ok(AdmissionResponse::Running(mut new)) = member(3, &[], false) else { unreachable!() };
+    new.handshake_identity = identity(Some(LogId { timeline: Timeline(8), ..LOG }), &[(3, 30)]);
+    let of_new = || Ok(AdmissionResponse::Running(new.clone()));
+    let replies = vec![silent(), of_new(), of_added(), silent()];
+    let joined = waiting.receive(replies, Duration::ZERO, |_| None);
+    assert!(matches!(joined, NewcomerStep::Admitted(_)), "{joined:?}");
+
     let mut step_with = |of_member_2, of_member_4| {
         let peers = [2, 3, 4, 5].map(urls).into();
         assert_eq!(own.begin(), NewcomerStep::Ask { peers, request: AdmissionRequest::Status });
@@ -445,9 +453,7 @@ fn a_member_that_has_met_a_former_restore_is_heard_unless_a_quorum_starts_over()
     assert!(matches!(all_restored, NewcomerStep::Ask { .. }), "{all_restored:?}");
 
     // Member 3 runs the new log already, and has no leader until this member joins it.
-    let Ok(AdmissionResponse::Running(mut new)) = member(3, &[], false) else { unreachable!() };
-    new.handshake_identity = identity(Some(LogId { timeline: Timeline(8), ..LOG }), &[(3, 30)]);
-    let joined = step([member(2, &both, false), Ok(AdmissionResponse::Running(new))]);
+    let joined = step([member(2, &both, false), of_new()]);
     assert!(matches!(joined, NewcomerStep::Admitted(_)), "{joined:?}");
 }
 

@@ -95,8 +95,9 @@ impl fmt::Display for Wait {
                 let urls: Vec<_> = members.iter().map(|it| it.peer_urls.join(",")).collect();
                 write!(
                     f,
-                    "the cluster of an earlier restore still runs at {}. To keep it, start its other members. To replace it, \
-                     stop all of its members",
+                    "the cluster of an earlier restore still runs at {}. To replace it, stop all of its members. To keep \
+                     it, start those that are down, move this directory away, and replace this member with `member remove` and \
+                     `member add`",
                     urls.join(" and ")
                 )
             }
