@@ -22,12 +22,12 @@ stop
 restore 0 1 2
 start_members 012 --strict-reconfig-check=false
 eventually are_ready 0 1 2 || wrong "the restored cluster does not start"
-all=$THREE
+grown=$THREE
 for n in 3 4; do
     url=http://127.0.0.1:$((P + 10 * n))
     eventually at 0 member add "m$n" --peer-urls "$url" >/dev/null 2>&1 || wrong "m$n is not added"
-    all+=,m$n=$url
-    start_members $n --initial-cluster "$all" --initial-cluster-state existing
+    grown+=,m$n=$url
+    start_members $n --initial-cluster "$grown" --initial-cluster-state existing
     eventually are_ready $n || wrong "m$n does not join: $(last_words "$T/m$n.log")"
 done
 eventually at 4 put key newer >/dev/null 2>&1 || wrong "the grown cluster takes no write"
