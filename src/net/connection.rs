@@ -38,7 +38,7 @@ pub async fn serve<S: Service>(
     }
     // The server batches frames itself. If this fails, the next read reports the closed socket.
     stream.set_nodelay(true).ok();
-    let (address, local_address) = (stream.peer_addr().ok(), stream.local_addr().ok());
+    let address = stream.peer_addr().ok();
     let registration = connections.register(listener.identity.is_some());
     let stream = match &listener.identity {
         None => ClientStream::Plain(stream),
@@ -53,7 +53,7 @@ pub async fn serve<S: Service>(
             }
         },
     };
-    serve_http(stream, address, local_address, &listener, service, registration).await;
+    serve_http(stream, address, &listener, service, registration).await;
 }
 
 /// Runs a TLS handshake, with pauses in which the shard serves other connections.
@@ -74,16 +74,13 @@ pub async fn serve_encrypted<S: Service>(
         return;
     }
     stream.inner().set_nodelay(true).ok();
-    let (address, local_address) =
-        (stream.inner().peer_addr().ok(), stream.inner().local_addr().ok());
-    serve_http(stream, address, local_address, &listener, service, connections.register(true))
-        .await;
+    let address = stream.inner().peer_addr().ok();
+    serve_http(stream, address, &listener, service, connections.register(true)).await;
 }
 
 async fn serve_http<S: Service>(
     stream: ClientStream,
     address: Option<SocketAddr>,
-    local_address: Option<SocketAddr>,
     listener: &ListenerOptions,
     service: Rc<S>,
     registration: OpenConnection,
@@ -92,7 +89,7 @@ async fn serve_http<S: Service>(
     let common_name = common_name(&stream, listener);
     let client = Rc::new(ClientInfo {
         address,
-        local_address,
+        authority: None,
         common_name,
         connection: registration.number,
     });

@@ -2,6 +2,7 @@
 
 use std::net::{Ipv4Addr, SocketAddr, ToSocketAddrs};
 
+use http::uri::Authority;
 use urd_base::url::join_host_port;
 
 /// Resolves an address to listen on. As in Go, an address without a host means all interfaces, and
@@ -33,7 +34,34 @@ pub(crate) fn advertised_address(text: &str, address: SocketAddr) -> String {
     }
 }
 
+/// The address by which a client has reached the proxy. Depending on its release, etcd's Go client
+/// sends a whole URL, omits the port, or sends something that is no address.
+pub(crate) fn address_in_authority(authority: &str, listen_port: u16) -> Option<String> {
+    let authority: Authority =
+        authority.split_once("://").map_or(authority, |it| it.1).parse().ok()?;
+    Some(format!("{}:{}", authority.host(), authority.port_u16().unwrap_or(listen_port)))
+}
+
 pub(crate) fn host_name() -> String {
     let name = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
     name.trim_end().to_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_authorities_of_all_clients_are_understood() {
+        for (authority, address) in [
+            ("proxy:1", Some("proxy:1")),
+            ("[::1]:1", Some("[::1]:1")),
+            ("https://proxy:1", Some("proxy:1")),
+            ("proxy", Some("proxy:2")),
+            ("#initially=[proxy:1]", None),
+            ("", None),
+        ] {
+            assert_eq!(address_in_authority(authority, 2).as_deref(), address, "{authority}");
+        }
+    }
 }

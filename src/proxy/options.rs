@@ -335,8 +335,9 @@ impl GrpcOptions {
                 sent_bytes_max: self.cluster.max_send_bytes,
                 received_bytes_max: self.cluster.max_recv_bytes,
                 advertised_address,
-                advertises_local_address: self.advertise_client_url.is_none()
-                    && address.ip().is_unspecified(),
+                port_on_all_addresses: (self.advertise_client_url.is_none()
+                    && address.ip().is_unspecified())
+                .then_some(address.port()),
                 namespace: self.namespace.clone().into(),
                 resolver: self.resolver()?,
                 is_read_order_enforced: self.experimental_serializable_ordering,

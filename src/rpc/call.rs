@@ -18,8 +18,9 @@ use crate::Redacted;
 pub struct ClientInfo {
     /// The client's address. `None` for a unix socket, or if the connection has ended.
     pub address: Option<SocketAddr>,
-    /// The server's address to which the client has connected. `None` for a unix socket.
-    pub local_address: Option<SocketAddr>,
+    /// The request's `:authority` or `Host`, unchecked. Only a call of `MemberList` has it, because
+    /// the others would copy it in vain.
+    pub authority: Option<Arc<str>>,
     /// The common name of the client's verified TLS certificate. `None` if no certificate names a
     /// user.
     pub common_name: Option<Arc<str>>,
@@ -32,9 +33,13 @@ impl ClientInfo {
     /// calls through a gateway.
     pub fn without_common_name(self: &Rc<Self>) -> Rc<Self> {
         match self.common_name {
-            Some(_) => Rc::new(Self { common_name: None, ..**self }),
+            Some(_) => Rc::new(Self { common_name: None, ..Self::clone(self) }),
             None => Rc::clone(self),
         }
+    }
+
+    pub fn with_authority(&self, authority: Arc<str>) -> Rc<Self> {
+        Rc::new(Self { authority: Some(authority), ..self.clone() })
     }
 }
 

@@ -146,18 +146,10 @@ impl TcpStream {
     /// The address of the other side. An IPv4 client of a listener for both families has
     /// `10.0.0.1`, not `::ffff:10.0.0.1`.
     pub fn peer_addr(&self) -> io::Result<SocketAddr> {
-        Ok(canonical(getpeername(self)?.ok_or(Errno::NOTCONN)?.try_into()?))
+        let mut address = SocketAddr::try_from(getpeername(self)?.ok_or(Errno::NOTCONN)?)?;
+        address.set_ip(address.ip().to_canonical());
+        Ok(address)
     }
-
-    /// The address of this side, in the same form as [`peer_addr`](Self::peer_addr).
-    pub fn local_addr(&self) -> io::Result<SocketAddr> {
-        Ok(canonical(getsockname(self)?.try_into()?))
-    }
-}
-
-fn canonical(mut address: SocketAddr) -> SocketAddr {
-    address.set_ip(address.ip().to_canonical());
-    address
 }
 
 impl AsFd for TcpStream {

@@ -179,7 +179,8 @@ impl Calls {
         metadata: CallMetadata,
         message: Bytes,
     ) -> Call {
-        let CallMetadata { needs_leader, token, is_from_gateway, parent, version } = metadata;
+        let CallMetadata { needs_leader, token, is_from_gateway, parent, version, authority } =
+            metadata;
         let start = self.connections.statistics().count_call_start(method, version, message.len());
         self.mark_in_service(slot, message.len());
         let reply = Box::new(CallResponder {
@@ -192,11 +193,14 @@ impl Calls {
             code: None,
         });
         // A gateway calls on behalf of others, so its certificate must not name the user.
-        let client = if is_from_gateway {
+        let mut client = if is_from_gateway {
             self.client.without_common_name()
         } else {
             Rc::clone(&self.client)
         };
+        if let Some(authority) = authority {
+            client = client.with_authority(authority);
+        }
         let credentials = Credentials { token, client };
         Call { method, needs_leader, credentials, parent, message, reply }
     }

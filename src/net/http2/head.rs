@@ -5,6 +5,7 @@
 
 #![deny(clippy::indexing_slicing)]
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -80,6 +81,8 @@ pub(super) struct CallMetadata {
     pub(super) parent: Option<TraceParent>,
     /// From the header `client-api-version`.
     pub(super) version: ClientVersion,
+    /// See [`urd_rpc::ClientInfo::authority`].
+    pub(super) authority: Option<Arc<str>>,
 }
 
 #[derive(Debug)]
@@ -188,7 +191,12 @@ impl<'a> KnownHeaders<'a> {
     }
 
     #[inline(always)]
-    fn metadata(&self) -> CallMetadata {
+    fn metadata(&self, method: Method) -> CallMetadata {
+        /// The longest host name, with a scheme and a port.
+        const AUTHORITY_BYTES_MAX: usize = 270;
+        let authority = self
+            .authority
+            .filter(|it| method == Method::MemberList && it.len() <= AUTHORITY_BYTES_MAX);
         let token = self.token.or(self.authorization);
         let version = std::str::from_utf8(self.client_version.unwrap_or_default());
         CallMetadata {
@@ -197,6 +205,7 @@ impl<'a> KnownHeaders<'a> {
             is_from_gateway: self.grpcgateway_accept.is_some(),
             parent: self.trace_parent.and_then(TraceParent::parse),
             version: version.unwrap_or_default().into(),
+            authority: authority.map(|it| String::from_utf8_lossy(it).into()),
         }
     }
 }
@@ -257,7 +266,7 @@ fn parse_call(
     let encoding = known.encoding.map(grpc::parse_encoding).transpose();
     let encoding = encoding.map_err(|status| (StatusCode::OK, status))?.unwrap_or_default();
     Ok(Http2RequestHead {
-        target: RequestTarget::Call(method, known.metadata()),
+        target: RequestTarget::Call(method, known.metadata(method)),
         timeout,
         content_length,
         encoding,

@@ -1,7 +1,7 @@
 //! The proxy as a [`Service`]: decides how each call is handled.
 
-use std::net::SocketAddr;
 use std::rc::Rc;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use urd_api::v3::reflection;
@@ -15,20 +15,21 @@ use urd_runtime as runtime;
 use super::lease::keep_alive;
 use super::proxy::{Proxy, encode_for_client};
 use super::{pages, registration, server_streams, watch as watching};
+use crate::addresses::address_in_authority;
 
 impl Proxy {
     /// Answers `MemberList`. As in etcd's proxy, it lists proxies instead of members, so that
     /// clients stay connected to proxies.
-    async fn member_list(&self, local_address: Option<SocketAddr>) -> Result<Encoded, Status> {
+    async fn member_list(&self, authority: Option<&str>) -> Result<Encoded, Status> {
         let mut members = match &self.settings.resolver {
             Some(resolver) => registration::registered_proxies(self, resolver).await?,
             None => Vec::new(),
         };
         if members.is_empty() {
-            let address = match local_address {
-                Some(address) if self.settings.advertises_local_address => address.to_string(),
-                _ => self.settings.advertised_address.clone(),
-            };
+            let address = authority
+                .zip(self.settings.port_on_all_addresses)
+                .and_then(|(authority, port)| address_in_authority(authority, port))
+                .unwrap_or_else(|| self.settings.advertised_address.clone());
             members.push(Member {
                 name: self.host_name.clone(),
                 client_urls: vec![address],
@@ -42,14 +43,14 @@ impl Proxy {
         self: Rc<Self>,
         method: Method,
         metadata: Metadata,
-        local_address: Option<SocketAddr>,
+        authority: Option<Arc<str>>,
         message: Bytes,
         reply: Box<dyn Reply>,
     ) {
         let responding = async {
             match method {
                 Method::MemberList if !self.settings.advertised_address.is_empty() => {
-                    self.member_list(local_address).await
+                    self.member_list(authority.as_deref()).await
                 }
                 _ => Ok(encode_for_client(&self.respond(method, metadata, message).await?)),
             }
@@ -65,18 +66,14 @@ impl Service for Proxy {
     /// the cluster. Other streaming calls are forwarded one to one.
     fn call(self: &Rc<Self>, call: Call) {
         let Call { method, needs_leader, credentials, message, reply, .. } = call;
-        let local_address = credentials.client.local_address;
+        let authority = credentials.client.authority.clone();
         let token = credentials.token.map(|token| token.0);
         let metadata = Metadata { token, needs_leader };
         let proxy = Rc::clone(self);
         match method.streaming() {
-            Streaming::Unary => runtime::spawn_local(proxy.serve_unary(
-                method,
-                metadata,
-                local_address,
-                message,
-                reply,
-            )),
+            Streaming::Unary => {
+                runtime::spawn_local(proxy.serve_unary(method, metadata, authority, message, reply))
+            }
             Streaming::Both if method == Method::Watch => {
                 runtime::spawn_local(watching::watch(proxy, metadata, reply.stream()))
             }

@@ -22,9 +22,9 @@ pub struct ProxySettings {
     /// `--advertise-client-url`: this proxy's address in its `MemberList` responses. If empty, they
     /// list the cluster's members.
     pub advertised_address: String,
-    /// Whether `MemberList` returns the address to which the caller has connected instead. A proxy
-    /// that listens on all addresses has no single one that every client can reach.
-    pub advertises_local_address: bool,
+    /// The port of a proxy that listens on all addresses and has no `--advertise-client-url`. No
+    /// single address suits all its clients, so `MemberList` returns the one that each has used.
+    pub port_on_all_addresses: Option<u16>,
     pub namespace: Namespace,
     /// `None` if no other proxies are listed.
     pub resolver: Option<RegistrationSettings>,

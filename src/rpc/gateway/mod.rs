@@ -149,11 +149,18 @@ fn begin_call(
         }
     };
     let (reply, client_end) = Exchange::begin(route, requests, connection);
+    let mut credentials = credentials(&parts.headers, client);
+    if route.method == Method::MemberList
+        && let Some(authority) = (parts.uri.authority().map(|it| it.as_str()))
+            .or_else(|| parts.headers.get(header::HOST)?.to_str().ok())
+    {
+        credentials.client = credentials.client.with_authority(authority.into());
+    }
     let call = Call {
         method: route.method,
         needs_leader: grpc_metadata(&parts.headers, "hasleader")
             .is_some_and(|value| value.as_bytes() == b"true"),
-        credentials: credentials(&parts.headers, client),
+        credentials,
         parent: grpc_metadata(&parts.headers, "traceparent")
             .and_then(|value| TraceParent::parse(value.as_bytes())),
         message,

@@ -145,3 +145,13 @@ end_members() {
     for n in "${@:2}"; do wait "${pid_of[n]}"; done
     true
 } 2>/dev/null
+
+# Makes $T/NAME.pem and $T/NAME.key for localhost and 127.0.0.1, or for the names in $HOSTS, with the subject in the second
+# argument. They are signed by $T/ca.pem, which the first call makes.
+issue_certificate() {
+    local key=(-newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes)
+    [ -e "$T/ca.pem" ] || openssl req -x509 "${key[@]}" -keyout "$T/ca.key" -out "$T/ca.pem" -subj /CN=ca -days 2
+    openssl req "${key[@]}" -keyout "$T/$1.key" -subj "${2:-/O=$1}" |
+        openssl x509 -req -CA "$T/ca.pem" -CAkey "$T/ca.key" -CAcreateserial -days 2 -out "$T/$1.pem" \
+            -extfile <(echo "subjectAltName=${HOSTS:-DNS:localhost,IP:127.0.0.1}")
+} 2>/dev/null
