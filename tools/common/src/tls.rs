@@ -3,6 +3,7 @@
 //! The flags fill the same [`Settings`] as those of the server, and [`urd_client::tls`] reads the
 //! files. The system's certificate authorities are trusted unless `--cacert` names others.
 
+use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
 
 use rustls::pki_types::ServerName;
@@ -22,6 +23,8 @@ pub struct ClientTls {
     /// Loaded at the first use.
     default_config: Arc<OnceLock<Arc<ClientConfig>>>,
     alpn_protocol: &'static [u8],
+    /// Whether the flags name a CA or a client certificate.
+    has_certificates: bool,
 }
 
 /// Why TLS cannot be used for a connection.
@@ -31,6 +34,11 @@ pub enum TlsError {
     Files(#[from] Error),
     #[error("{0:?} cannot be the name in a certificate")]
     Name(String),
+    #[error(
+        "certificates are given, but the connection to {0} would not be encrypted; use an https:// \
+         endpoint, or remove the TLS flags and their ETCDCTL_ variables"
+    )]
+    Unencrypted(String),
 }
 
 /// ALPN name of HTTP/2. gRPC servers require it.
@@ -71,16 +79,26 @@ impl ClientTls {
         alpn_protocol: &'static [u8],
     ) -> Result<ClientTls, TlsError> {
         let config_from_flags = Some(load_config(settings, alpn_protocol)?);
-        Ok(ClientTls { config_from_flags, default_config: Arc::default(), alpn_protocol })
+        let has_certificates =
+            settings.trusted_ca_file.is_some() || settings.client_cert_file.is_some();
+        Ok(ClientTls { config_from_flags, has_certificates, ..ClientTls::none(alpn_protocol) })
     }
 
     /// Settings without any TLS flags: only endpoints that require TLS use it.
     pub fn none(alpn_protocol: &'static [u8]) -> ClientTls {
-        ClientTls { config_from_flags: None, default_config: Arc::default(), alpn_protocol }
+        ClientTls {
+            config_from_flags: None,
+            default_config: Arc::default(),
+            alpn_protocol,
+            has_certificates: false,
+        }
     }
 
     /// The TLS settings for connections to `target`, or `None` for plain text. Like etcdctl, a
     /// client that uses TLS for its `first` endpoint uses it for all, whatever their schemes are.
+    ///
+    /// Whereas etcdctl ignores certificates for `http://`, they forbid plain text here. They are
+    /// often exported for all commands, so the local machine is exempt.
     pub fn encryption(
         &self,
         target: &EndpointTarget,
@@ -90,8 +108,11 @@ impl ClientTls {
             Some(config) => Some(config),
             None => self.config_for(first.tls_use)?,
         };
-        let Some(config) = config else { return Ok(None) };
         let name = target.server_name();
+        let Some(config) = config else {
+            let is_forbidden = self.has_certificates && !is_local(&name);
+            return if is_forbidden { Err(TlsError::Unencrypted(name)) } else { Ok(None) };
+        };
         let name = ServerName::try_from(name.clone()).map_err(|_| TlsError::Name(name))?;
         Ok(Some(Encryption { config, name }))
     }
@@ -110,6 +131,11 @@ impl ClientTls {
             }
         }
     }
+}
+
+fn is_local(host: &str) -> bool {
+    host == "localhost"
+        || host.parse().is_ok_and(|it: IpAddr| it.is_loopback() || it.is_unspecified())
 }
 
 /// The root cause of an error, for use in a sentence: `connection refused` instead of

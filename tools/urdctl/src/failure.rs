@@ -2,13 +2,10 @@
 
 use std::fmt::{self, Display};
 use std::io;
-use std::net::IpAddr;
 use std::process::ExitCode;
 
 use urd_base::error::Rejected;
 use urd_base::url_credentials;
-use urd_client::tls;
-use urd_tools::target::{EndpointTarget, TlsUse};
 
 /// An error that ends the program.
 #[derive(Debug)]
@@ -117,31 +114,6 @@ pub(crate) fn without_credentials(endpoints: Vec<String>) -> Result<Vec<String>,
         return Err(Failure::bad_arguments(format!("{refusal}, and log in with the flags")));
     }
     Ok(endpoints)
-}
-
-/// Fails if certificates are given, but everything would cross the network unencrypted. etcdctl
-/// ignores them. They are often exported for all commands, so `http://` on loopback is accepted.
-pub(crate) fn check_tls_is_used(
-    settings: &tls::Settings,
-    endpoints: &[String],
-) -> Result<(), Failure> {
-    let targets: Vec<EndpointTarget> = endpoints.iter().filter_map(|it| it.parse().ok()).collect();
-    let is_local = |target: &EndpointTarget| {
-        let host = target.server_name();
-        host == "localhost"
-            || host.parse().is_ok_and(|it: IpAddr| it.is_loopback() || it.is_unspecified())
-    };
-    if (settings.trusted_ca_file.is_some() || settings.client_cert_file.is_some())
-        && targets.iter().all(|target| target.tls_use == TlsUse::Never)
-        && let Some(remote) = targets.iter().find(|target| !is_local(target))
-    {
-        return Err(Failure::bad_arguments(format!(
-            "certificates are given, but the connection to {} would not be encrypted; write https:// \
-             instead of http://, or remove the TLS flags and their ETCDCTL_ variables",
-            remote.server_name()
-        )));
-    }
-    Ok(())
 }
 
 impl Display for Failure {

@@ -9,7 +9,7 @@ use urd_tools::login::{ClientCredentials, Secret};
 use urd_tools::tls::{ClientTls, HTTP_1};
 
 use crate::discovery::Discovery;
-use crate::failure::{Failure, check_tls_is_used, without_credentials};
+use crate::failure::{Failure, without_credentials};
 use crate::{go, prompt};
 
 #[derive(Debug, Clone, Args)]
@@ -122,7 +122,6 @@ impl Global {
             server_domain: self.discovery().and_then(|discovery| discovery.server_domain()),
             ..tls::Settings::default()
         };
-        check_tls_is_used(&settings, &self.given_endpoints())?;
         ClientTls::load(&settings, HTTP_1).map_err(Failure::error)
     }
 

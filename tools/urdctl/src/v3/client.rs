@@ -423,6 +423,8 @@ impl Policy for CommandPolicy {
     }
 
     async fn dial(&self, endpoint: &String) -> Result<Connection, Unusable<Failure>> {
+        // Trying again would not help against a conflict between the endpoint and the TLS flags.
+        self.connector(endpoint).map_err(|it| Unusable::Refused(Failure::bad_arguments(it)))?;
         let dial_timeout = self.timing.dial_timeout;
         // The question overlaps the end of the wait, so that it does not delay a failover.
         let mut cause = None;

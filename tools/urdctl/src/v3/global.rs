@@ -10,7 +10,7 @@ use urd_tools::login::{ClientCredentials, Secret};
 use urd_tools::tls::ClientTls;
 
 use super::print::{Format, Printer};
-use crate::failure::{Failure, check_tls_is_used, without_credentials};
+use crate::failure::{Failure, without_credentials};
 use crate::{go, prompt};
 
 /// etcdctl's global flags. Each may also be given as `ETCDCTL_` and its name in capitals.
@@ -119,7 +119,6 @@ impl Global {
             server_domain: self.discovery().and_then(|discovery| discovery.server_domain()),
             ..tls::Settings::default()
         };
-        check_tls_is_used(&settings, &self.endpoints)?;
         load_tls(&settings, self.insecure_transport, protocol)
     }
 

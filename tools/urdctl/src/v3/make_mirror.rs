@@ -20,7 +20,7 @@ use super::global::{Global, load_tls, password_credentials, path_flag};
 use super::kv::{Span, operation};
 use super::methods::{PUT, RANGE, TXN};
 use super::resuming_watch::{ResumingWatch, event_revision};
-use crate::failure::{Failure, check_tls_is_used, without_credentials};
+use crate::failure::{Failure, without_credentials};
 use crate::go;
 use crate::output::print;
 
@@ -92,7 +92,7 @@ pub(crate) async fn run(global: &Global, args: MakeMirrorArgs) -> Result<(), Fai
     }
     // Called only to fail for an unknown output format.
     global.printer()?;
-    let tls = destination_tls(&args, destination)?;
+    let tls = destination_tls(&args)?;
     let destination_credentials = password_credentials(
         args.dest_user.as_ref(),
         args.dest_password.as_ref(),
@@ -134,14 +134,13 @@ async fn print_count_periodically(copied_count: Rc<Cell<u64>>) {
     }
 }
 
-fn destination_tls(args: &MakeMirrorArgs, destination: &str) -> Result<ClientTls, Failure> {
+fn destination_tls(args: &MakeMirrorArgs) -> Result<ClientTls, Failure> {
     let settings = tls::Settings {
         trusted_ca_file: path_flag("dest-cacert", args.dest_cacert.as_deref())?,
         client_cert_file: path_flag("dest-cert", args.dest_cert.as_deref())?,
         client_key_file: path_flag("dest-key", args.dest_key.as_deref())?,
         ..tls::Settings::default()
     };
-    check_tls_is_used(&settings, &[destination.to_owned()])?;
     load_tls(&settings, args.dest_insecure_transport, HTTP_2)
 }
 

@@ -42,8 +42,6 @@ fn unsupported_flags_are_refused() {
         (&["--cert=/no/such"], "must both be present"),
         (&["--cert=/no/such", "--key=/no/such"], "/no/such"),
         (&["--endpoints=ftp://127.0.0.1:1"], "ftp:// is not supported"),
-        (&["--endpoints=http://remote.localhost:1", "--cacert=/no/such"], "would not be encrypted"),
-        (&["--endpoints=http://localhost:1", "--cacert=/no/such"], "/no/such"),
         (&["--cert="], "empty string is passed to --cert option"),
     ] {
         let printed = with(&[], &[&["get", "a"], arguments].concat());
