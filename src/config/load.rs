@@ -85,7 +85,7 @@ impl Config {
         let mut environment = Environment::read(environment)?;
         let mut warnings = Vec::new();
         let mut overridden = Overridden::default();
-        environment.note_mistyped(&settings, &mut overridden);
+        environment.note_mistyped(&mut overridden);
         if let Some(path) = &config_file_path(&settings, &mut environment) {
             let in_file = file::read(path, read_file, &mut overridden, &mut warnings)?;
             let mut given = std::mem::replace(&mut settings, in_file);

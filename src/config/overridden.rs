@@ -4,9 +4,10 @@
 use std::path::{self, Path};
 use std::{fs, io};
 
+use urd_base::values;
+
 use super::failure::{ConfigFailure, invalid};
 use super::flag::{Flag, HelpSection, Support};
-use super::names;
 use super::settings::FlagValues;
 
 /// The flags outside the sections for TLS and authentication that say where data is, who may reach
@@ -20,13 +21,23 @@ const BOOTSTRAP_FLAGS: &str = "
     discovery-endpoints discovery-srv discovery-token initial-cluster initial-cluster-state restore-from
     restore-timeline restore-to";
 
-/// An unknown key or variable with one of these in its name is presumably meant to protect data.
+/// An unknown key with one of these in its name is presumably meant to protect data.
 const PROTECTING_WORDS: &str = "
     allowed-cn allowed-host auth ca-file cert cipher crl data-dir key-file security ssl tls trusted wal-dir
     whitelist";
 
-/// Those words that clients and installers also use, for the paths of their certificates and keys.
-const CERTIFICATE_WORDS: &str = "ca-file cert key-file ssl tls trusted";
+/// The flags that protect data, and whose absence the member would not notice, each for clients and
+/// for peers. An unknown variable may be meant as one if it has all words of one of the phrases.
+const UNMISSED_FLAGS: [(&str, [&str; 2]); 8] = [
+    ("data dir", ["data-dir"; 2]),
+    ("whitelist", ["host-whitelist"; 2]),
+    ("ca, cacert, cafile, cert auth, trusted", ["trusted-ca-file", "peer-trusted-ca-file"]),
+    ("crl", ["client-crl-file", "peer-crl-file"]),
+    ("allowed cn", ["client-cert-allowed-cn", "peer-cert-allowed-cn"]),
+    ("allowed hostname", ["client-cert-allowed-hostname", "peer-cert-allowed-hostname"]),
+    ("cipher, ciphers", ["cipher-suites"; 2]),
+    ("min tls", ["tls-min-version"; 2]),
+];
 
 fn is_listed(list: &str, flag: &Flag) -> bool {
     let matches = |it: &str| it == flag.name || it.ends_with('-') && flag.name.starts_with(it);
@@ -56,7 +67,7 @@ pub(super) struct Overridden {
 
 #[derive(Debug)]
 struct Setting {
-    /// `None` for an unknown name that [`sounds_protective`].
+    /// `None` for an unknown variable.
     flag: Option<&'static Flag>,
     value: String,
     /// The flag, variable or key as the user wrote it.
@@ -95,8 +106,12 @@ impl Overridden {
                     }
                 }
                 Some(flag) if setting.is_dispensable(flag, in_effect) => {}
-                None if setting.is_unneeded_certificate(in_effect) => {}
-                _ => return invalid(error),
+                Some(_) => return invalid(error),
+                None => {
+                    if let Some(flag) = setting.missing_flag(in_effect) {
+                        return invalid(format!("{error}; set --{flag}, or unset the variable"));
+                    }
+                }
             }
         }
         Ok(first_start_error)
@@ -104,16 +119,23 @@ impl Overridden {
 }
 
 impl Setting {
-    /// Whether this unknown variable, such as `ETCD_CLIENT_CERT`, is a path that the member cannot
-    /// miss unnoticed. An `https` URL without a certificate is an error, so only a CA can get lost.
-    fn is_unneeded_certificate(&self, in_effect: &FlagValues) -> bool {
-        let name = names::as_flag(&self.source);
-        let mut words = PROTECTING_WORDS.split_whitespace().filter(|word| name.contains(word));
-        let may_be_ca = name.contains("ca") || name.contains("trusted");
-        let is_ca_missing = in_effect.lacks_client_ca() || in_effect.lacks_peer_ca();
-        self.value.contains('/')
-            && words.all(|word| CERTIFICATE_WORDS.contains(word))
-            && !(may_be_ca && is_ca_missing)
+    /// The flag that this unknown variable seems to stand for, if the member would run without its
+    /// protection. Other programs also have `ETCD_` variables, so the name alone is no reason to fail.
+    fn missing_flag(&self, in_effect: &FlagValues) -> Option<&'static str> {
+        // Units pass variables of their own to flags, as in `--peer-trusted-ca-file=${ETCD_CA}`.
+        let is_passed_on = values::boolean(&self.value).is_err()
+            && in_effect.names().any(|flag| in_effect.text(flag) == self.value);
+        let has = |word: &str| self.source.split('_').any(|it| it.eq_ignore_ascii_case(word));
+        let has_tls =
+            if has("peer") { in_effect.has_peer_tls() } else { in_effect.has_client_tls() };
+        let would_matter = |flag: &str| has_tls || matches!(flag, "data-dir" | "host-whitelist");
+        UNMISSED_FLAGS
+            .iter()
+            .filter(|(phrases, _)| phrases.split(", ").any(|phrase| phrase.split(' ').all(has)))
+            .map(|(_, flags)| flags[usize::from(has("peer"))])
+            .find(|&flag| {
+                !is_passed_on && would_matter(flag) && !in_effect.is_set_and_not_empty(flag)
+            })
     }
 
     fn is_dispensable(&self, flag: &'static Flag, in_effect: &FlagValues) -> bool {

@@ -15,7 +15,7 @@ use super::failure::{ConfigFailure, did_you_mean, invalid};
 use super::flag::{Flag, FlagKind};
 use super::names;
 use super::origin::FlagOrigin;
-use super::overridden::{Overridden, must_be_spelt_right, protects_data, sounds_protective};
+use super::overridden::{Overridden, must_be_spelt_right, protects_data};
 use super::settings::FlagValues;
 use super::table::FLAGS;
 
@@ -156,7 +156,7 @@ impl Environment {
     }
 
     /// Notes the variables that set no flag, but seem to be meant to.
-    pub(super) fn note_mistyped(&self, command_line: &FlagValues, overridden: &mut Overridden) {
+    pub(super) fn note_mistyped(&self, overridden: &mut Overridden) {
         let advice = |flag: &Flag| format!("rename it to {}, or unset it", flag.variable_name());
         for (flag, name, value) in &self.with_wrong_prefix {
             overridden.add(Some(flag), value, name, &advice(flag));
@@ -166,17 +166,10 @@ impl Environment {
             if names::find(&flag_name).is_some_and(|flag| flag.variable_name() == *name) {
                 continue;
             }
-            let is_on = values::boolean(value);
-            // Units pass variables of their own to flags, as in `--cert-file=${ETCD_CERTS}/a.pem`.
-            let is_passed_on = is_on.is_err()
-                && command_line.names().any(|flag| command_line.text(flag).contains(value));
             if let Some(flag) = names::misspelt(&flag_name, must_be_spelt_right) {
                 overridden.add(Some(flag), value, name, &advice(flag));
-            } else if sounds_protective(&flag_name)
-                && !(is_on == Ok(false) || is_passed_on || is_of_kubernetes_service(name))
-            {
-                let advice = "there is no such flag; see `urd --help` for the name, or unset it";
-                overridden.add(None, value, name, advice);
+            } else if values::boolean(value) != Ok(false) && !is_of_kubernetes_service(name) {
+                overridden.add(None, value, name, "there is no such flag");
             }
         }
     }

@@ -261,18 +261,20 @@ impl FlagValues {
         (!is_flag && !lacks_ca).then(|| format!("there is no TLS without --{cert_file}"))
     }
 
+    pub(super) fn has_client_tls(&self) -> bool {
+        self.path("cert-file").is_some() || self.text("auto-tls") == "true"
+    }
+
+    pub(super) fn has_peer_tls(&self) -> bool {
+        self.path("peer-cert-file").is_some() || self.text("peer-auto-tls") == "true"
+    }
+
     pub(super) fn lacks_client_ca(&self) -> bool {
-        self.lacks_ca(["cert-file", "auto-tls", "trusted-ca-file"])
+        self.has_client_tls() && self.path("trusted-ca-file").is_none()
     }
 
     pub(super) fn lacks_peer_ca(&self) -> bool {
-        self.lacks_ca(["peer-cert-file", "peer-auto-tls", "peer-trusted-ca-file"])
-    }
-
-    /// Whether TLS is on, but no CA is set to verify the other side.
-    fn lacks_ca(&self, [cert_file, auto_tls, trusted_ca_file]: [&'static str; 3]) -> bool {
-        let has_tls = self.path(cert_file).is_some() || self.text(auto_tls) == "true";
-        has_tls && self.path(trusted_ca_file).is_none()
+        self.has_peer_tls() && self.path("peer-trusted-ca-file").is_none()
     }
 
     /// Appends to the text of `failure` where each flag that it names was set, such as in an

@@ -54,20 +54,38 @@ fn a_data_directory_inside_that_of_the_unit_survives_a_restart() {
 }
 
 #[test]
-fn the_certificates_of_clients_matter_only_if_they_may_be_a_missing_ca() {
+fn an_unknown_variable_matters_only_if_its_protection_is_missing() {
     let tls = "--listen-client-urls=https://127.0.0.1:1 --advertise-client-urls=https://a:1 \
         --cert-file=/c --key-file=/k";
-    let others = ["ETCD_CERTS_DIR=/d", "ETCD_CLIENT_CERT=/e", "ETCD_SSL_DIR=/d"];
+    let others = [
+        "ETCD_CERTS_DIR=/d",
+        "ETCD_CLIENT_CERT=client.pem",
+        "ETCD_SSL_DIR=/d",
+        "ETCD_AUTH_USER=a",
+        "ETCD_LOCAL_CERT=a",
+        "ETCD_PEER_CA=/x",
+        "ETCD_USE_TLS=true",
+    ];
     run("", &others);
     run(tls, &others);
-    for ca in ["ETCD_CACERT=/x", "ETCD_CA_CERT_FILE=/x", "ETCD_TRUSTED_CA=/x"] {
-        run("", &[ca]);
-        run(&format!("{tls} --trusted-ca-file=/t"), &[ca]);
-        assert_refused(tls, &[ca], "no such flag");
+    for (variable, flag) in [
+        ("ETCD_CACERT=/x", "--trusted-ca-file=/t"),
+        ("ETCD_CA_CERT_FILE=ca.pem", "--trusted-ca-file=/t"),
+        // The value is a part of another flag's.
+        ("ETCD_TRUSTED_CA=c", "--trusted-ca-file=/t"),
+        ("ETCD_CERT_AUTH=true", "--trusted-ca-file=/t"),
+        ("ETCD_TLS_CRL=/a", "--client-crl-file=/a --trusted-ca-file=/t"),
+        ("ETCD_MIN_TLS=TLS1.3", "--tls-min-version=TLS1.3"),
+    ] {
+        run("", &[variable]);
+        run(&format!("{tls} {flag}"), &[variable]);
+        assert_refused(tls, &[variable], &format!("set {}", flag.split('=').next().unwrap()));
     }
-    for variable in ["ETCD_TLS_CRL=/a", "ETCD_MIN_TLS=TLS1.3", "ETCD_SERVER_DATA_DIR=/d"] {
-        assert_refused("", &[variable], "no such flag");
-    }
+    let peers = "--listen-peer-urls=https://127.0.0.1:2 --peer-cert-file=/p --peer-key-file=/q";
+    assert_refused(peers, &["ETCD_PEER_CERT_AUTH=true"], "set --peer-trusted-ca-file");
+    run(&format!("{tls} {peers} --peer-trusted-ca-file=/t"), &["ETCD_CA=/t"]);
+    assert_refused("", &["ETCD_SERVER_DATA_DIR=/d"], "set --data-dir");
+    run("--data-dir=/d/a", &["ETCD_SERVER_DATA_DIR=/d"]);
 }
 
 #[test]
@@ -79,7 +97,6 @@ fn mistyped_variables_are_refused() {
         ("URD_TRUSTED_CA_FILE=/t", "rename it to ETCD_TRUSTED_CA_FILE"),
         ("ETDC_KEY_FILE=/k", "rename it to ETCD_KEY_FILE"),
         ("etcd_auto_tls=true", "rename it to ETCD_AUTO_TLS"),
-        ("ETCD_PEER_CERT_AUTH=true", "no such flag"),
         ("ETCD_DATA_DIR=\"/d\"", "includes its quotes"),
     ] {
         assert_refused("", &[variable], part);
