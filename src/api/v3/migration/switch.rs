@@ -71,7 +71,7 @@ pub(super) async fn finish<N: LogAccess + MaintenanceAccess>(
     if request.without_v2 {
         checks.push(named_check("v2 data", Ok("left behind, if there are any".to_owned())));
     } else if checks.first().is_some_and(|members| members.passed) {
-        let examined = v2_data::examine(&client).await.map_err(|problem| problem.to_string());
+        let examined = v2_data::examine(node, &client).await.map_err(|problem| problem.to_string());
         unblocked.v2_absence = examined.clone().ok();
         checks.push(named_check("v2 data", examined.map(|_| "none".to_owned())));
     }
@@ -103,7 +103,7 @@ pub(super) async fn finish<N: LogAccess + MaintenanceAccess>(
     if let Err(text) = confirm_last_revision(&client, attempt_id, revision).await {
         tracing::error!("{text}");
         checks.push(named_check("etcd after the switch", Err(text)));
-    } else if let Err(status) = unblocked.confirm(&client).await {
+    } else if let Err(status) = unblocked.confirm(node, &client).await {
         let reason = status.message.trim_start_matches("urd: ");
         let text = format!(
             "its users or v2 data may have changed just now: compare them before you stop it ({reason})"
@@ -130,9 +130,13 @@ struct Unblocked {
 
 impl Unblocked {
     /// Fails if the source has changed.
-    async fn confirm(&mut self, client: &SourceClient) -> Result<(), Status> {
+    async fn confirm<N: LogAccess>(
+        &mut self,
+        node: &Rc<N>,
+        client: &SourceClient,
+    ) -> Result<(), Status> {
         if let Some(absence) = &self.v2_absence {
-            let confirmed = absence.confirm(client).await;
+            let confirmed = absence.confirm(node, client).await;
             self.v2_absence = Some(confirmed.map_err(|it| precondition_error(&it.to_string()))?);
         }
         match self.users.zip(AuthVersion::of_source(client).await?) {
@@ -249,7 +253,7 @@ async fn switch<N: LogAccess + MaintenanceAccess>(
     }
     let hash = compared?;
     unblocked.users = Some(AuthVersion::of_copy(&node.published().view));
-    unblocked.confirm(client).await?;
+    unblocked.confirm(node, client).await?;
     check_writes_stopped(client, attempt_id).await?;
     (response.revision, response.hash) = (revision.0, hash);
     take_over(

@@ -7,12 +7,13 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
 
+use futures_lite::future::or;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
 use urd_base::etcd_release::EtcdRelease;
 use urd_proto::etcdserverpb::{RangeRequest, RangeResponse, StatusRequest, StatusResponse};
 use urd_rpc::method::Method;
-use urd_rpc::status::{Code, Status};
+use urd_rpc::status::Status;
 use urd_store::migration::Phase;
 
 use crate::migration::source::{CALL_TIMEOUT, HttpAnswer, PAGE_TIMEOUT, SourceClient};
@@ -21,6 +22,8 @@ use crate::node::LogAccess;
 const MONITOR_INTERVAL: Duration = Duration::from_secs(10);
 /// etcd 3.6 has removed the v2 API.
 const LAST_MINOR_WITH_V2: u32 = 5;
+/// Another watcher may leave just as ours arrives, so that their number does not grow.
+const WATCH_ATTEMPTS: usize = 3;
 
 /// How the source was found to have no v2 data.
 #[derive(Clone)]
@@ -54,7 +57,10 @@ impl From<Status> for V2Problem {
     }
 }
 
-pub(super) async fn examine(client: &SourceClient) -> Result<Absence, V2Problem> {
+pub(super) async fn examine<N: LogAccess>(
+    node: &Rc<N>,
+    client: &SourceClient,
+) -> Result<Absence, V2Problem> {
     let status: StatusResponse = client.unary(Method::Status, StatusRequest {}).await?;
     if status.urd_reports_v2_data {
         return reported(&status);
@@ -63,7 +69,7 @@ pub(super) async fn examine(client: &SourceClient) -> Result<Absence, V2Problem>
     // `--enable-v2` may be set on only some members.
     for (endpoint, status) in client.link().statuses().await {
         if status.is_ok_and(|status| may_serve_v2(&status)) {
-            match (V2Api { client, endpoint: &endpoint }).examine(None).await {
+            match (V2Api { node, client, endpoint: &endpoint }).examine(None).await {
                 Ok(Absence::NoApi) => {}
                 Err(V2Problem::Unknown(reason)) => outcome = Err(V2Problem::Unknown(reason)),
                 decided => return decided,
@@ -75,12 +81,16 @@ pub(super) async fn examine(client: &SourceClient) -> Result<Absence, V2Problem>
 
 impl Absence {
     /// Repeats the examination as of a linearizable read. This is quick unless v2 was written to.
-    pub(super) async fn confirm(&self, client: &SourceClient) -> Result<Self, V2Problem> {
+    pub(super) async fn confirm<N: LogAccess>(
+        &self,
+        node: &Rc<N>,
+        client: &SourceClient,
+    ) -> Result<Self, V2Problem> {
         match self {
             Self::NoApi => Ok(Self::NoApi),
             Self::Reported => reported(&current_status(client).await?),
             Self::Examined { endpoint, index } => {
-                V2Api { client, endpoint }.examine(Some(*index)).await
+                V2Api { node, client, endpoint }.examine(Some(*index)).await
             }
         }
     }
@@ -98,8 +108,8 @@ pub(super) async fn monitor<N: LogAccess>(node: &Rc<N>, client: &SourceClient) {
             continue;
         }
         let outcome = match absence.take() {
-            Some(examined @ Absence::Examined { .. }) => examined.confirm(client).await,
-            _ => examine(client).await,
+            Some(examined @ Absence::Examined { .. }) => examined.confirm(node, client).await,
+            _ => examine(node, client).await,
         };
         let has_data = matches!(outcome, Err(V2Problem::Found(_)));
         if !migration.replace_source_has_v2_data(has_data) && has_data {
@@ -134,15 +144,16 @@ fn may_serve_v2(status: &StatusResponse) -> bool {
         || !status.version.parse::<EtcdRelease>().is_ok_and(|it| it.minor > LAST_MINOR_WITH_V2)
 }
 
-struct V2Api<'a> {
+struct V2Api<'a, N> {
+    node: &'a Rc<N>,
     client: &'a SourceClient,
     endpoint: &'a str,
 }
 
-impl V2Api<'_> {
+impl<N: LogAccess> V2Api<'_, N> {
     /// `empty_at` is a v2 index at which there were no data.
     async fn examine(&self, empty_at: Option<u64>) -> Result<Absence, V2Problem> {
-        let root = self.get("/v2/keys/?quorum=true", CALL_TIMEOUT).await?;
+        let root = self.get("/v2/keys/?quorum=true").await?;
         if root.status == 404 {
             return Ok(Absence::NoApi);
         }
@@ -152,8 +163,8 @@ impl V2Api<'_> {
         let index = root.header("x-etcd-index").and_then(|it| it.parse().ok());
         let index = index.ok_or_else(|| self.unknown("reports no v2 index"))?;
         if empty_at != Some(index) {
-            let users = self.parse(&self.get("/v2/auth/users", CALL_TIMEOUT).await?)?;
-            let roles = self.parse(&self.get("/v2/auth/roles", CALL_TIMEOUT).await?)?;
+            let users = self.parse(&self.get("/v2/auth/users").await?)?;
+            let roles = self.parse(&self.get("/v2/auth/roles").await?)?;
             // The role `root` always exists.
             if users["users"].get(0).is_some() || roles["roles"].get(1).is_some() {
                 return Err(V2Problem::Found("v2 users or roles"));
@@ -167,15 +178,7 @@ impl V2Api<'_> {
     async fn look_for_hidden_keys(&self, mut after: u64, last: u64) -> Result<(), V2Problem> {
         let mut checked_names = BTreeSet::new();
         while after < last {
-            let path = format!("/v2/keys/?wait=true&recursive=true&waitIndex={}", after + 1);
-            let event = match self.get(&path, PAGE_TIMEOUT).await {
-                // The watch waits if the remaining events are etcd's own, such as its members.
-                Err(status) if status.code == Code::DeadlineExceeded => break,
-                Ok(answer) if answer.status == 400 => {
-                    return Err(self.unknown("has had too many v2 writes to rule out hidden keys"));
-                }
-                answer => self.parse(&answer?)?,
-            };
+            let Some(event) = self.event_after(after).await? else { break };
             let index = event["node"]["modifiedIndex"].as_u64().filter(|index| *index > after);
             after = index.ok_or_else(|| self.unknown("has sent an invalid v2 event"))?;
             let name = event["node"]["key"].as_str().and_then(|key| key.split('/').nth(1));
@@ -183,7 +186,7 @@ impl V2Api<'_> {
                 && checked_names.insert(name.to_owned())
             {
                 let path = format!("/v2/keys/{}", utf8_percent_encode(name, NON_ALPHANUMERIC));
-                let answer = self.get(&path, CALL_TIMEOUT).await?;
+                let answer = self.get(&path).await?;
                 if answer.status != 404 {
                     self.parse(&answer)?;
                     return Err(V2Problem::Found("hidden v2 keys"));
@@ -193,8 +196,40 @@ impl V2Api<'_> {
         Ok(())
     }
 
-    async fn get(&self, path: &str, timeout: Duration) -> Result<HttpAnswer, Status> {
-        self.client.link().page(Some(self.endpoint.to_owned()), path.to_owned(), timeout).await
+    /// `None` if the remaining events are etcd's own, such as those of its members. The watch then
+    /// gets no response, but neither does one that is lost or delayed. The difference is that etcd
+    /// counts a watcher only after it has searched its history in vain.
+    async fn event_after(&self, index: u64) -> Result<Option<Value>, V2Problem> {
+        let path = format!("/v2/keys/?wait=true&recursive=true&waitIndex={}", index + 1);
+        for _ in 0..WATCH_ATTEMPTS {
+            let watchers_before = self.watchers().await?;
+            let watch = async { Ok::<_, V2Problem>(Some(self.get(&path).await?)) };
+            let mut is_counted = false;
+            let count = async {
+                self.node.sleep(PAGE_TIMEOUT).await;
+                is_counted = self.watchers().await? > watchers_before;
+                Ok(None)
+            };
+            let answer = or(watch, count).await?;
+            match answer {
+                Some(answer) if answer.status == 400 => {
+                    return Err(self.unknown("has had too many v2 writes to rule out hidden keys"));
+                }
+                Some(answer) => return self.parse(&answer).map(Some),
+                None if is_counted => return Ok(None),
+                None => {}
+            }
+        }
+        Err(self.unknown("does not respond to the search for hidden keys"))
+    }
+
+    async fn watchers(&self) -> Result<u64, V2Problem> {
+        let statistics = self.parse(&self.get("/v2/stats/store").await?)?;
+        statistics["watchers"].as_u64().ok_or_else(|| self.unknown("reports no v2 watchers"))
+    }
+
+    async fn get(&self, path: &str) -> Result<HttpAnswer, Status> {
+        self.client.link().page(Some(self.endpoint.to_owned()), path.to_owned(), CALL_TIMEOUT).await
     }
 
     fn parse(&self, answer: &HttpAnswer) -> Result<Value, V2Problem> {

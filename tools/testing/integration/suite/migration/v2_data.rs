@@ -1,5 +1,7 @@
 //! A migration does not copy v2 data, so a switch must not leave any behind unless it is told to.
 
+use std::time::Duration;
+
 use super::forwarder::Forwarder;
 use super::pair::{first_alarm, follower_of, migrate, until, wait_until_ready};
 use super::users::{PASSWORD, enable_authentication};
@@ -53,6 +55,23 @@ async fn keys_and_users_of_etcd_prevent_a_switch() {
     curl_put(&etcd, "/v2/auth/enable", "");
     assert_refused(&urd, "requires a login for v2").await;
     migrate(&urd, &["finish", "--without-v2"]).await.expect("finish");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd"]
+async fn a_stalled_search_does_not_rule_out_hidden_keys() {
+    if only_urd("etcd takes over from nobody") {
+        return;
+    }
+    let etcd = start_source(Program::Etcd).await;
+    v2(&etcd, "PUT", "/v2/keys/_hidden?value=1");
+    let link = Forwarder::to(etcd.endpoint()).await;
+    let urd = follower_of(&link.endpoint).start();
+    wait_until_ready(&urd).await;
+    let stall = link.before(b"wait=true".to_vec(), tokio::time::sleep(Duration::from_secs(3)));
+    let ((), outcome) = tokio::join!(stall, migrate(&urd, &DRY_RUN));
+    let refusal = outcome.expect_err("a refusal");
+    assert!(refusal.contains("v2 keys") || refusal.contains("cannot tell"), "{refusal}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
