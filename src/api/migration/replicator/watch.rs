@@ -7,10 +7,11 @@
 //! of a revision. So after such a read the leader checks that etcd can still read the revision
 //! before it. Then no later revision was compacted.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 
 use futures_lite::future::{or, pending, poll_once, try_zip};
 use futures_lite::{Stream, StreamExt};
+use prost::Message;
 use urd_base::ids::{LeaseId, Revision};
 use urd_proto::etcdserverpb::watch_request::RequestUnion;
 use urd_proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
@@ -77,19 +78,27 @@ impl<M: MigratingMember> Replicator<M> {
         &self,
         watch: OpenWatch<impl WatchResponses>,
     ) -> UntilInterrupted {
-        let OpenWatch { mut responses, mut collector } = watch;
+        let OpenWatch { responses, mut collector } = watch;
+        let mut responses = responses.fuse();
+        let mut unread = VecDeque::new();
         let mut proposals = self.proposals();
         loop {
             let refusal = async {
                 proposals.wait_for_all().await?;
                 pending().await
             };
-            let response = async { responses.next().await.ok_or(Interruption::Closed) };
+            let response = async {
+                match unread.pop_front() {
+                    Some(response) => Ok(response),
+                    None => responses.next().await.ok_or(Interruption::Closed),
+                }
+            };
             let mut next_response = Some(or(refusal, response).await?);
             // Add the responses that have arrived already, so that they share raft entries.
             while let Some(response) = next_response.take() {
                 collector.add_response(response?)?;
-                if collector.collected_bytes < COLLECTED_BYTES_MAX {
+                next_response = unread.pop_front();
+                if next_response.is_none() && collector.collected_bytes < COLLECTED_BYTES_MAX {
                     next_response = poll_once(responses.next()).await.flatten();
                 }
             }
@@ -103,7 +112,8 @@ impl<M: MigratingMember> Replicator<M> {
                 }
                 self.wait_for_users().await
             };
-            let ((), leases) = try_zip(checks, leases).await?;
+            let ((), leases) =
+                or(try_zip(checks, leases), read_ahead(&mut responses, &mut unread)).await?;
             proposals.add_all(lease_steps(&leases, &[], self.member.request_bytes_max())).await?;
             proposals.add_all(collector.take_entries().map(Step::Changes)).await?;
         }
@@ -142,6 +152,22 @@ impl<M: MigratingMember> Replicator<M> {
         }
         Ok(())
     }
+}
+
+/// Gathers the next batch while the current one waits for the source, and never returns. Each batch
+/// costs a round trip, and the link alone would hold only a few dozen responses for the next.
+async fn read_ahead<T>(
+    responses: &mut impl WatchResponses,
+    unread: &mut VecDeque<Result<WatchResponse, Status>>,
+) -> T {
+    let mut bytes = 0;
+    while bytes < COLLECTED_BYTES_MAX
+        && let Some(response) = responses.next().await
+    {
+        bytes += response.as_ref().map_or(0, Message::encoded_len);
+        unread.push_back(response);
+    }
+    pending().await
 }
 
 /// Batches the key changes from etcd's watch responses into raft entries for this cluster.
@@ -310,6 +336,17 @@ mod tests {
         collector.add_response(response(5, &[5])).unwrap();
         assert!(collector.has_whole_revisions());
         assert_eq!(places(&mut collector), [(5, 0), (5, 1), (5, 2)]);
+    }
+
+    #[test]
+    fn reading_ahead_is_limited_by_size_rather_than_count() {
+        let small = response(5, &[5]);
+        let expected = COLLECTED_BYTES_MAX.div_ceil(small.encoded_len());
+        let mut responses = futures_lite::stream::repeat(Ok(small));
+        let mut unread = VecDeque::new();
+        let reading = poll_once(read_ahead::<()>(&mut responses, &mut unread));
+        assert!(futures_lite::future::block_on(reading).is_none());
+        assert_eq!(unread.len(), expected);
     }
 
     #[test]
