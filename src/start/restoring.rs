@@ -6,9 +6,10 @@ use std::path::Path;
 use std::time::UNIX_EPOCH;
 
 use futures_lite::future::block_on;
+use urd_base::ids::Index;
 use urd_config::archive::{Destination, Restore};
 use urd_config::{ClusterState, Config};
-use urd_formats::archive::catalogue::{self, NotArchived};
+use urd_formats::archive::catalogue::{self, NotArchived, RestorePriority, Series};
 use urd_formats::archive::{ArchiveSource, UtcTime, restore};
 use urd_formats::etcd::bolt::read::Database;
 use urd_formats::etcd::{self, EtcdFileError, history, snapshot};
@@ -190,8 +191,41 @@ fn from_archive(
         }
         error => restore_error(error),
     })?;
+    refuse_repetition(source, wanted, restored.moment.index)?;
     tracing::info!(time = %restored.moment.time, "read the archive");
     Ok(restored.store)
+}
+
+/// Fails if clients have written to a cluster that was restored to the same entry. `--restore-to`
+/// is then presumably left over from that restore, and would discard their writes. Naming that
+/// cluster's timeline permits one more restore, because that one starts a newer timeline.
+fn refuse_repetition(
+    source: &ArchiveSource,
+    wanted: &Restore,
+    index: Index,
+) -> Result<(), RunError> {
+    if wanted.target == catalogue::RestoreTarget::Newest {
+        return Ok(());
+    }
+    let parent = restore::plan(source, wanted.target).map_err(restore_error)?.base.series.timeline;
+    let is_earlier_restore = |series: &&Series| {
+        series.newest().restore_priority == RestorePriority::Used
+            && series
+                .descent()
+                .is_some_and(|it| it.parent == Some(parent) && it.branch_index == index)
+    };
+    let Some(earlier) = source.catalogue().series().into_iter().rfind(is_earlier_restore) else {
+        return Ok(());
+    };
+    let timeline = earlier.id().timeline;
+    if wanted.timeline.as_ref().is_some_and(|name| name.starts_with(&timeline.to_string())) {
+        return Ok(());
+    }
+    Err(RunError::Restore(format!(
+        "a cluster has been restored to this moment before, and its later writes would be lost. To \
+         keep them, remove --restore-to (in the chart, set restore=newest). To discard them, set \
+         --restore-timeline={timeline} (in the chart's extraArgs)"
+    )))
 }
 
 /// `file` is only used in errors.
