@@ -93,7 +93,7 @@ impl ServerAddress {
 #[derive(Debug, Clone)]
 pub struct Connector {
     server: ServerAddress,
-    pub(super) encryption: Option<Encryption>,
+    encryption: Option<Encryption>,
 }
 
 impl Connector {

@@ -31,7 +31,7 @@ use super::connect::{Connector, Encryption, ServerAddress};
 use crate::call::{self, Metadata, causes, is_broken};
 use crate::failover::Timeout::Deadline;
 use crate::failover::{CallFailure, Failover, Policy, Unusable, run_until};
-use crate::tls::{TlsFailure, TlsIdentity};
+use crate::tls::{self, TlsFailure, TlsIdentity};
 
 /// End of the status text if etcd may have carried out the request.
 const OUTCOME_UNKNOWN: &str = "; it is not known whether the request was carried out";
@@ -104,7 +104,9 @@ pub(super) type TargetLink = call::EndpointConnection<Arc<Target>>;
 
 pub(super) struct Target {
     pub(super) url: Url,
-    connector: Connector,
+    server: ServerAddress,
+    /// The client's certificates, and the name that the server's must have.
+    tls: Option<(Arc<TlsIdentity>, ServerName<'static>)>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -139,19 +141,15 @@ impl ServerPolicy {
         timing: Timing,
     ) -> Result<Self, StartError> {
         let uses_tls = source.endpoints.iter().any(Url::is_encrypted);
-        let config = if uses_tls {
-            let identity = TlsIdentity::load(&source.tls)?;
-            for warning in identity.warnings() {
-                tracing::warn!("{warning}; handshakes that need it fail");
-            }
-            let mut config = ClientConfig::clone(&*identity.client());
-            config.alpn_protocols = vec![b"h2".to_vec()];
-            Some(Arc::new(config))
+        let identity = if uses_tls {
+            let identity = TlsIdentity::load_as(&source.tls, role == ClientRole::ForwardsCalls)?;
+            tls::watch(&identity, "upstream");
+            Some(identity)
         } else {
             None
         };
         let targets =
-            source.endpoints.iter().map(|url| Target::new(url, config.as_ref()).map(Arc::new));
+            source.endpoints.iter().map(|url| Target::new(url, identity.as_ref()).map(Arc::new));
         let targets = targets.collect::<Result<_, _>>()?;
         Ok(ServerPolicy {
             targets: RefCell::new(targets),
@@ -167,14 +165,15 @@ impl ServerPolicy {
     /// Connects to an endpoint, logs in, and checks by `Status` that its member can be used. Has no
     /// timeout.
     async fn open_usable(&self, target: &Arc<Target>) -> Result<TargetLink, EndpointError> {
-        let endpoint = target.connector.endpoint(self.timing).map_err(unusable_endpoint)?;
+        let connector = target.connector();
+        let endpoint = connector.endpoint(self.timing).map_err(unusable_endpoint)?;
         let endpoint = endpoint
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
             .initial_stream_window_size(match self.role {
                 ClientRole::ForwardsCalls => STREAM_WINDOW_BYTES,
                 ClientRole::MakesOwnCalls => OWN_STREAM_WINDOW_BYTES,
             });
-        let channel = target.connector.clone().channel(endpoint).await;
+        let channel = connector.channel(endpoint).await;
         let channel =
             channel.map_err(|error| unusable_endpoint(self.connect_error_text(&error)))?;
         let mut link = TargetLink::new(Arc::clone(target), channel, RESPONSE_BYTES_MAX);
@@ -272,7 +271,7 @@ impl ServerPolicy {
                 new_targets.iter().find(|it| it.url.is_encrypted() == url.is_encrypted());
             let Some(same_security) = same_security else { continue };
             let target =
-                Target::new(&url, same_security.connector.encryption.as_ref().map(|it| &it.config));
+                Target::new(&url, same_security.tls.as_ref().map(|(identity, _)| identity));
             new_targets.extend(target.ok().map(Arc::new));
         }
         let old_urls = urls_of(&std::mem::replace(&mut *targets, new_targets));
@@ -464,27 +463,37 @@ impl Target {
 
     /// A connector to this endpoint that offers HTTP/1.1 instead of HTTP/2.
     pub(super) fn http1_connector(&self) -> Connector {
-        self.connector.clone().for_http1()
+        self.connector().for_http1()
+    }
+
+    /// Made anew for each connection, so that it has the current certificates.
+    fn connector(&self) -> Connector {
+        let encryption = self.tls.as_ref().map(|(identity, name)| {
+            let mut config = ClientConfig::clone(&identity.client());
+            config.alpn_protocols = vec![b"h2".to_vec()];
+            Encryption { config: Arc::new(config), name: name.clone() }
+        });
+        Connector::new(self.server.clone(), encryption)
     }
 
     /// Over a unix socket, the server's certificate must be for `localhost`.
-    fn new(url: &Url, config: Option<&Arc<ClientConfig>>) -> Result<Target, StartError> {
+    fn new(url: &Url, identity: Option<&Arc<TlsIdentity>>) -> Result<Target, StartError> {
         let host = url.host();
         let is_unix = matches!(url.scheme(), Scheme::Unix | Scheme::Unixs);
         let server = match host {
             path if is_unix => ServerAddress::Unix(path.into()),
             host => ServerAddress::Tcp(join_host_port(host, url.port())),
         };
-        let encryption = match config {
-            Some(config) if url.is_encrypted() => {
+        let tls = match identity {
+            Some(identity) if url.is_encrypted() => {
                 let name = if is_unix { "localhost" } else { host };
                 let name = ServerName::try_from(name.to_owned())
                     .map_err(|_| StartError::Name(url.to_string()))?;
-                Some(Encryption { config: Arc::clone(config), name })
+                Some((Arc::clone(identity), name))
             }
             _ => None,
         };
-        Ok(Target { url: url.clone(), connector: Connector::new(server, encryption) })
+        Ok(Target { url: url.clone(), server, tls })
     }
 }
 

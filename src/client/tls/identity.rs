@@ -28,6 +28,8 @@ use super::verifier::{AcceptedServers, ClientVerifier, ExpectedName, ServerVerif
 pub struct TlsIdentity {
     settings: Settings,
     loaded: ArcSwap<Loaded>,
+    /// Whether a reload must not bring a client certificate with a common name.
+    is_anonymous: bool,
 }
 
 struct Loaded {
@@ -35,6 +37,7 @@ struct Loaded {
     client: Arc<ClientConfig>,
     files: Vec<File>,
     revoked_serials: HashSet<Vec<u8>>,
+    client_has_common_name: bool,
 }
 
 /// A file with certificates that is in use.
@@ -58,8 +61,13 @@ impl TlsIdentity {
     /// Reads the TLS files that `settings` names, with blocking I/O. Files that cause
     /// [warnings](Self::warnings) are used anyway.
     pub fn load(settings: &Settings) -> Result<Arc<Self>, Error> {
+        Self::load_as(settings, /* is_anonymous */ false)
+    }
+
+    /// A proxy `is_anonymous`: members would take a common name for the user of all its clients.
+    pub(crate) fn load_as(settings: &Settings, is_anonymous: bool) -> Result<Arc<Self>, Error> {
         let loaded = ArcSwap::from_pointee(Loaded::read(settings)?);
-        Ok(Arc::new(Self { settings: settings.clone(), loaded }))
+        Ok(Arc::new(Self { settings: settings.clone(), loaded, is_anonymous }))
     }
 
     /// The configuration for incoming connections. ALPN is `h2` and `http/1.1`.
@@ -98,6 +106,9 @@ impl TlsIdentity {
     pub fn reload(&self) -> Result<(), Error> {
         let old_warnings = self.warnings();
         let reloaded = Loaded::read(&self.settings)?;
+        if self.is_anonymous && reloaded.client_has_common_name {
+            return Err(Error::Setup("a proxy's --cert must not have a common name".to_owned()));
+        }
         let is_known = |warning: &Warning| {
             let kind = discriminant(&warning.flaw);
             old_warnings
@@ -125,6 +136,9 @@ impl Loaded {
         )?;
         // Without a separate client certificate, outgoing connections present the server's.
         let client_certificate = client_certificate.or_else(|| server_certificate.clone());
+        let client_has_common_name = client_certificate.as_ref().is_some_and(|it| {
+            parse_chain(&it.cert).first().is_some_and(|leaf| !leaf.common_name.is_empty())
+        });
         let ca_file = settings.trusted_ca_file.as_deref();
         let chains: Vec<_> = server_certificate
             .iter()
@@ -146,6 +160,7 @@ impl Loaded {
             client: Arc::new(client_config(settings, client_certificate, trusted, &provider)?),
             files,
             revoked_serials: revoked,
+            client_has_common_name,
         })
     }
 

@@ -59,6 +59,7 @@ pub fn watch(identity: &Arc<TlsIdentity>, purpose: &'static str) {
     if identity.settings().files().next().is_none() {
         return;
     }
+    WATCHED.lock().retain(|(_, identity)| identity.strong_count() > 0);
     WATCHED.lock().push((purpose, Arc::downgrade(identity)));
     let mut watched = WatchedIdentity::new(identity, purpose);
     watched.log_new_warnings(identity);
