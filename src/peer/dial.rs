@@ -27,7 +27,7 @@ type DialledStream = MaybeTlsStream<Box<dyn ByteStream>>;
 pub(super) struct Dialler<'a> {
     pub(super) host: &'a Rc<dyn PeerHost>,
     /// Needed for addresses with TLS.
-    pub(super) identity: Option<&'a TlsIdentity>,
+    pub(super) identity: Option<&'a Arc<TlsIdentity>>,
     /// The limit for a TCP connection to one address. Name lookups have only the resolver's own
     /// limit.
     pub(super) connect_timeout: Duration,

@@ -12,6 +12,7 @@ use super::connection::{BrokenConnection, FrameStream, split_stream};
 use super::dial::Dialler;
 use super::error::{PeerRefusal, RequestError};
 use super::frame::{self, Hello, PeerFrameKind, Welcome};
+use super::revocation::until_revoked;
 use super::upgrade::{self, PROTOCOL, SWITCHING_PROTOCOLS};
 
 /// Why a connection could not be made, or ended.
@@ -164,8 +165,9 @@ impl Dialler<'_> {
     /// Connects, and also returns whether the stream needs an upgrade. It does not if TLS has
     /// negotiated the peer protocol.
     async fn open(self, address: &PeerAddress) -> Result<(FrameStream, bool), BrokenConnection> {
-        let stream = Box::new(self.connect(address).await?);
+        let stream = self.connect(address).await?;
         let needs_upgrade = stream.protocol() != Some(PROTOCOL.as_bytes());
+        let stream = until_revoked(stream, self.identity);
         Ok((split_stream(self.host, stream, limits::UNKNOWN_PEER_REQUEST_BYTES_MAX), needs_upgrade))
     }
 

@@ -222,7 +222,7 @@ impl TransportState {
     pub(super) fn dialler(&self) -> Dialler<'_> {
         Dialler {
             host: &self.host,
-            identity: self.options.identity.as_deref(),
+            identity: self.options.identity.as_ref(),
             connect_timeout: self.options.handshake_timeout(),
             timeout: self.options.handshake_timeout(),
         }

@@ -143,7 +143,10 @@ fn host() -> Rc<dyn PeerHost> {
     Rc::new(RuntimeHost)
 }
 
-fn dialler<'a>(host: &'a Rc<dyn PeerHost>, identity: Option<&'a TlsIdentity>) -> Dialler<'a> {
+fn dialler<'a>(
+    host: &'a Rc<dyn PeerHost>,
+    identity: Option<&'a std::sync::Arc<TlsIdentity>>,
+) -> Dialler<'a> {
     Dialler { host, identity, connect_timeout: PATIENCE, timeout: PATIENCE }
 }
 

@@ -4,6 +4,7 @@ use std::cell::RefCell;
 use std::io;
 use std::net::IpAddr;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -278,7 +279,7 @@ async fn wait_for_flush(
 pub async fn request_once(
     host: &Rc<dyn PeerHost>,
     addresses: &[PeerAddress],
-    identity: Option<&TlsIdentity>,
+    identity: Option<&Arc<TlsIdentity>>,
     kind: u8,
     body: Bytes,
     connect_timeout: Duration,

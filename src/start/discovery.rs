@@ -133,7 +133,7 @@ fn ask_each_peer(
 /// One of them runs etcd, or a signal ended the start.
 pub fn refuse_etcd_peers(
     config: &Config,
-    certificate: &TlsIdentity,
+    certificate: &Arc<TlsIdentity>,
     stop: &Stop,
 ) -> Result<(), RunError> {
     let urls = other_peer_urls(config).cloned().collect();
@@ -150,7 +150,7 @@ pub fn refuse_etcd_peers(
     Ok(())
 }
 
-fn request_members_at(url: String, certificate: &TlsIdentity) -> Result<MemberList, String> {
+fn request_members_at(url: String, certificate: &Arc<TlsIdentity>) -> Result<MemberList, String> {
     let executor = runtime::Executor::new().map_err(|error| error.to_string())?;
     executor.run(wire::ask_members(&[url], certificate))
 }

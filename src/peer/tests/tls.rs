@@ -148,9 +148,7 @@ async fn reason(from: Option<&Arc<TlsIdentity>>, to: &PeerAddress) -> String {
         to: MemberId(0),
         purpose: ConnectionPurpose::Request,
     };
-    let dialled = dialler(&host(), from.map(|it| &**it))
-        .greet_as_non_member(std::slice::from_ref(to), hello)
-        .await;
+    let dialled = dialler(&host(), from).greet_as_non_member(std::slice::from_ref(to), hello).await;
     match dialled {
         Ok(_) => "connected".to_owned(),
         Err(end) => {

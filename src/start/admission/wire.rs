@@ -2,6 +2,7 @@
 //! [`peer_request`](urd_member::peer_request) has the layout.
 
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -57,7 +58,7 @@ pub fn decode_request(bytes: &[u8]) -> Result<AdmissionRequest, String> {
 pub(super) async fn ask_all(
     peers: &[Vec<String>],
     request: &AdmissionRequest,
-    certificate: &TlsIdentity,
+    certificate: &Arc<TlsIdentity>,
 ) -> Vec<AdmissionReply> {
     join_all(peers.iter().map(|urls| ask(urls, request, certificate))).await
 }
@@ -67,7 +68,7 @@ pub(super) async fn ask_all(
 pub(super) async fn ask(
     urls: &[String],
     request: &AdmissionRequest,
-    certificate: &TlsIdentity,
+    certificate: &Arc<TlsIdentity>,
 ) -> AdmissionReply {
     let body = serde_json::to_vec(request).expect("invariant: numbers and maps are JSON");
     match send(urls, PeerRequestKind::Admission, body.into(), certificate).await {
@@ -87,7 +88,7 @@ pub(super) async fn ask(
 
 pub(crate) async fn ask_members(
     urls: &[String],
-    certificate: &TlsIdentity,
+    certificate: &Arc<TlsIdentity>,
 ) -> Result<MemberList, String> {
     let body = Bytes::from_static(member_list::REQUEST);
     let response = send(urls, PeerRequestKind::Members, body, certificate).await;
@@ -100,7 +101,7 @@ pub(super) async fn send(
     urls: &[String],
     kind: PeerRequestKind,
     body: Bytes,
-    certificate: &TlsIdentity,
+    certificate: &Arc<TlsIdentity>,
 ) -> Result<Bytes, RequestError> {
     let urls = urls.iter().filter_map(|url| Url::parse(url).ok());
     let addresses: Vec<_> = urls.map(|url| member_list::peer_address(&url)).collect();

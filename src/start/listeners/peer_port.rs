@@ -150,7 +150,8 @@ impl PeerPort {
             Ok(address) => address.to_string(),
             Err(_) => "a unix socket".to_owned(),
         };
-        self.transport.serve(Box::new(stream), origin, refusal_reason);
+        let stream = peer::until_revoked(stream, self.options.identity.as_ref());
+        self.transport.serve(stream, origin, refusal_reason);
     }
 
     /// Does the TLS handshake, and passes the connection to the transport if it asks for the
