@@ -170,8 +170,17 @@ async fn try_next_step(
     let member_list =
         client.call(&MEMBER_LIST, &pb::MemberListRequest { linearizable: true }).await?;
     args.check_overlap(&member_list.members)?;
+    let connected_member_id = member_list.header.unwrap_or_default().member_id;
+    let step = args.next_step(&member_list.members, connected_member_id);
     let Some(lock) = lock else {
-        *lock = Some(ScaleLock::take(client).await?);
+        match ScaleLock::take(client).await {
+            Ok(taken) => *lock = Some(taken),
+            // The chart runs this command at each upgrade, also at one that raises a full quota.
+            Err(failure) if step == Step::Done && !failure.is_transient() => {
+                return Ok(StepOutcome::Done(member_list.members.len()));
+            }
+            Err(failure) => return Err(failure),
+        }
         // An earlier run may be in the middle of a step.
         tokio::time::sleep(PAUSE).await;
         return Ok(StepOutcome::Changed);
@@ -182,8 +191,6 @@ async fn try_next_step(
             "a later `member scale` has taken over",
         ));
     }
-    let connected_member_id = member_list.header.unwrap_or_default().member_id;
-    let step = args.next_step(&member_list.members, connected_member_id);
     if step == Step::Done {
         scale_lock::release(client).await;
         return Ok(StepOutcome::Done(member_list.members.len()));

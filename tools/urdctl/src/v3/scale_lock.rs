@@ -16,20 +16,13 @@ const LOCK_LEASE_ID: i64 = i64::from_be_bytes(*b"urdscale");
 /// The TTL is one to two times this, in seconds. A run may wait for days.
 const TTL_SECONDS_MIN: i64 = 30 * 24 * 3600;
 
-pub(super) enum ScaleLock {
-    Held {
-        ttl: i64,
-    },
-    /// The cluster grants no lease, as while its quota is used up.
-    Unchecked,
+pub(super) struct ScaleLock {
+    ttl: i64,
 }
 
 impl ScaleLock {
-    /// Takes the lock from any other run. If the cluster grants no lease, warns and continues
-    /// without the lock.
-    ///
-    /// # Errors
-    /// Only transient ones.
+    /// Takes the lock from any other run. That one loses it even if the cluster grants no new lease,
+    /// as while its quota is used up.
     pub(super) async fn take(client: &Client) -> Result<Self, Failure> {
         let random_number = random::unpredictable().map_err(Failure::error)?;
         let ttl = TTL_SECONDS_MIN + random_number.cast_signed().rem_euclid(TTL_SECONDS_MIN);
@@ -37,27 +30,27 @@ impl ScaleLock {
         // `LeaseExists`: another run has granted the lease meanwhile, or revoking it has failed.
         // The caller tries again.
         match client.call(&LEASE_GRANT, &pb::LeaseGrantRequest { id: LOCK_LEASE_ID, ttl }).await {
-            Ok(_) => Ok(Self::Held { ttl }),
+            Ok(_) => Ok(Self { ttl }),
             Err(failure) if failure.is_transient() || failure.is(Rejected::LeaseExists) => {
                 Err(failure.transient())
             }
-            Err(failure) => {
-                eprintln!("warning: make sure that no other `member scale` is running: {failure}");
-                Ok(Self::Unchecked)
-            }
+            // Waiting runs would later take the lock in any order, so an outdated list could win.
+            Err(failure) => Err(failure.context(
+                "cannot take the lock; resolve this error and run the command again, or use \
+                 `member add` and `member remove`",
+            )),
         }
     }
 
     /// Whether a later run has taken the lock.
     pub(super) async fn is_lost(&self, client: &Client) -> Result<bool, Failure> {
-        let Self::Held { ttl } = self else { return Ok(false) };
         let lease = client
             .call(
                 &LEASE_TIME_TO_LIVE,
                 &pb::LeaseTimeToLiveRequest { id: LOCK_LEASE_ID, keys: false },
             )
             .await?;
-        Ok(lease.granted_ttl != *ttl)
+        Ok(lease.granted_ttl != self.ttl)
     }
 }
 
