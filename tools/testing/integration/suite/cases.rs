@@ -146,6 +146,7 @@ cases! {
         new_member_in_a_snapshot,
         removed_member_ends_well,
         restarted_member_catches_up,
+        scale_needs_its_lock,
         two_of_three_members,
     }
     monitoring {
@@ -176,6 +177,7 @@ cases! {
         proxies_listen_at_ipv4,
         proxy_advertises_a_reachable_address,
         proxy_follows_the_members,
+        proxy_reloads_its_certificate,
     }
     recovery {
         copy_from_before_the_growth,
@@ -226,12 +228,8 @@ cases! {
         first_start_restores,
         history_in_a_snapshot,
         history_of_a_standby,
-        standby_of_a_replaced_etcd,
-        standby_of_a_restored_etcd,
-        standby_without_room_for_a_new_copy,
-        standby_whose_followers_lack_room,
+        leftover_restore_target,
         locks_after_a_switch_from_urd,
-        switch_during_an_upgrade,
         restore_beside_a_grown_cluster,
         restore_beside_its_former_cluster,
         restore_is_repeated,
@@ -239,6 +237,11 @@ cases! {
         restore_takes_no_more_space,
         restores_by_etcd_form_one_timeline,
         restores_form_one_timeline,
+        standby_of_a_replaced_etcd,
+        standby_of_a_restored_etcd,
+        standby_whose_followers_lack_room,
+        standby_without_room_for_a_new_copy,
+        switch_during_an_upgrade,
     }
     system {
         container_without_io_uring,
@@ -267,8 +270,10 @@ cases! {
     }
     tls {
         certificate_shapes,
+        certificates_forbid_plain_text,
         certificates_of_s3_servers,
         expired_certificate,
+        revoked_peer_is_cut_off,
         trusted_certificates,
     }
     tools {
