@@ -1,11 +1,12 @@
 #!/bin/bash
 # --restore-to stays set after a restore, as the chart's `restore` does. A later loss must not silently go back as far.
+# shellcheck disable=SC2015,SC2317 # `wrong` applies if either step fails, and `eventually` calls functions.
 . "$(dirname "$0")/preamble.sh"
 PATH=$(dirname "$URD"):$PATH
 ARCHIVE=(--archive-dir "$T/archive" --archive-interval 100ms)
 RESTORE=("${ARCHIVE[@]}" --restore-from "$T/archive")
 has() { [ "$(urdctl get key --print-value-only)" = "$1" ]; }
-is_archived() { urdutl archive verify "$T/archive" --endpoints 127.0.0.1:$C 2>&1 | grep -q 'as in the cluster'; }
+is_archived() { urdutl archive verify "$T/archive" --endpoints "127.0.0.1:$C" 2>&1 | grep -q 'as in the cluster'; }
 lose() { stop && rm -r "$T/data"; }
 refused() {
     ! timeout 30 "$URD" --name m --data-dir "$T/data" "${URLS[@]}" "${RESTORE[@]}" "$@" >"$T/out" 2>&1 &&

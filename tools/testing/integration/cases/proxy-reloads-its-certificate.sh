@@ -1,5 +1,6 @@
 #!/bin/bash
 # A gRPC proxy uses a renewed --cert for its next connection, unless a common name would make all its clients that user.
+# shellcheck disable=SC2015,SC2317 # `wrong` applies if either step fails, and `eventually` calls functions.
 . "$(dirname "$0")/preamble.sh"
 works() { ETCDCTL_ENDPOINTS=127.0.0.1:23790 "$(dirname "$URD")/urdctl" --command-timeout 1s put a 1 >/dev/null 2>&1; }
 issue_certificate proxy
@@ -14,5 +15,5 @@ eventually grep -q 'listening for gRPC proxy' "$T/m.log" && ! works || wrong "a 
 issue_certificate proxy /CN=root
 eventually grep -q 'must not have a common name' "$T/m.log" && ! works || wrong "a common name is taken"
 issue_certificate proxy
-eventually works || wrong "the renewed certificate is not used: $(last_words)"
+eventually works || wrong "the renewed certificate is not used: $(last_words "$T/m.log")"
 right

@@ -1,5 +1,6 @@
 #!/bin/bash
 # A connected member gets no more data once the others revoke its certificate.
+# shellcheck disable=SC2015,SC2317 # `wrong` applies if either step fails, and `eventually` calls functions.
 . "$(dirname "$0")/preamble.sh"
 : >"$T/index"
 printf '%s\n' '[ca]' default_ca=own '[own]' "database=$T/index" default_md=sha256 default_crl_days=2 "certificate=$T/ca.pem" \

@@ -1,5 +1,6 @@
 #!/bin/bash
 # Under NOSPACE, `member scale` cannot take its lock. It must change nothing then, because no later run could stop it.
+# shellcheck disable=SC2015,SC2317 # `wrong` applies if either step fails, and `eventually` calls functions.
 . "$(dirname "$0")/preamble.sh"
 PATH=$(dirname "$URD"):$PATH
 ONE=m=http://127.0.0.1:$P
