@@ -11,7 +11,7 @@ use urd_store::{Store, StoredVersion};
 use urd_wal::disk::Disk;
 
 use super::ArchiveSource;
-use super::catalogue::{Moment, RestorableSpan, RestoreFiles, RestoreTarget};
+use super::catalogue::{Moment, RestorableSpan, RestoreTarget};
 use super::restore::{RestoreError, Restored};
 
 /// Selects the changes to list: those within both a range of revisions and a range of times.
@@ -59,10 +59,9 @@ pub async fn for_each_change<D: Disk, B>(
     mut each: impl FnMut(UtcTime, StoredVersion<'_>) -> ControlFlow<B>,
 ) -> Result<Option<B>, RestoreError> {
     let Some(entries) = window.entries_in(span) else { return Ok(None) };
-    let RestoreFiles { base, mut logs } =
-        span.files_from_newest_base(|base| base.index < *entries.start());
-    logs.retain(|log| log.end.index <= *entries.end());
-    let mut restored = Restored::from_base(archive, &base, scratch).await?;
+    let mut files = span.files_from_newest_base(|base| base.index < *entries.start());
+    files.logs.retain(|log| log.end.index <= *entries.end());
+    let mut restored = Restored::from_base(archive, &files.base, scratch).await?;
     let mut previous_revision = restored.store.revision();
     let mut break_value = None;
     // Reports the changes of the entry that was just applied, and returns whether the replay
@@ -78,6 +77,6 @@ pub async fn for_each_change<D: Disk, B>(
         Ok(break_value.is_none())
     };
     let target = RestoreTarget::Revision(*window.revisions.end());
-    restored.apply_logs(archive, &logs, target, after_entry).await?;
+    restored.apply_logs(archive, &files, target, after_entry).await?;
     Ok(break_value)
 }

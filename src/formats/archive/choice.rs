@@ -125,9 +125,8 @@ fn candidates<'a>(all: &[&'a Series], matching: &[&'a Series]) -> Vec<&'a Series
     }
     let mut replaced = Vec::new();
     for series in &top_ranked {
-        replaced.extend(
-            ancestors(all, series).iter().filter_map(|ancestor| obsolete_of_pair(ancestor, series)),
-        );
+        let ancestors = ancestors(all, series);
+        replaced.extend(ancestors.iter().filter_map(|it| obsolete_of_pair(it, series, &ancestors)));
     }
     let not_replaced: Vec<&Series> =
         top_ranked.iter().copied().filter(|series| !replaced.contains(&series.id())).collect();
@@ -135,27 +134,36 @@ fn candidates<'a>(all: &[&'a Series], matching: &[&'a Series]) -> Vec<&'a Series
     if not_replaced.is_empty() { top_ranked } else { not_replaced }
 }
 
-/// The ancestor is obsolete unless it went on after `descendant` began. However, if both archive
-/// the same raft log, the one that ends earlier is obsolete.
-fn obsolete_of_pair(ancestor: &Series, descendant: &Series) -> Option<SeriesId> {
+/// The ancestor is obsolete if it ended before `descendant` began, or another of its `ancestors`.
+/// However, if both archive the same raft log, the one that ends earlier is obsolete.
+fn obsolete_of_pair(
+    ancestor: &Series,
+    descendant: &Series,
+    ancestors: &[&Series],
+) -> Option<SeriesId> {
     let ancestor_end = ancestor.newest().end;
     if share_raft_log(ancestor, descendant) {
         let is_ancestor_ahead = ancestor_end.index > descendant.newest().end.index;
         return Some(if is_ancestor_ahead { descendant.id() } else { ancestor.id() });
     }
-    (!went_on_after(ancestor, descendant)).then(|| ancestor.id())
+    let mut lineage = ancestors.iter().chain([&descendant]);
+    lineage.any(|later| ended_before(ancestor, later)).then(|| ancestor.id())
 }
 
-/// Whether `ancestor` has got files since `descendant` began.
-fn went_on_after(ancestor: &Series, descendant: &Series) -> bool {
-    let began_at = descendant.began_at();
-    // If the ancestor's clock was ahead, `began_at` is just after the time of its last file then.
-    let was_last = |file: &ArchiveFile| file.end.time.0 + 1 == began_at.0;
-    if ancestor.files().iter().any(was_last) {
-        return !was_last(ancestor.newest());
-    }
-    // The descendant's clock may have been ahead when it began.
-    ancestor.newest().end.time > began_at.min(descendant.newest().end.time)
+/// Whether `series` is known to have got no entry since `later` began.
+fn ended_before(series: &Series, later: &Series) -> bool {
+    let end = series.newest();
+    began_before(series, later)
+        && match later.descent().and_then(|descent| descent.predecessor_end) {
+            Some(hash) if !end.is_legacy() => end.end_hash == hash,
+            // Releases up to 0.5.0 have left only times to go by.
+            _ => end.end.time <= later.began_at(),
+        }
+}
+
+fn began_before(series: &Series, other: &Series) -> bool {
+    series.id() != other.id()
+        && (series.id() == SeriesId::LEGACY || series.began_at() < other.began_at())
 }
 
 /// Whether `series` was restored from data newer than its parent's last file. If so, only its bases
@@ -188,9 +196,7 @@ fn is_parent(parent: &Series, child: &Series) -> bool {
         Some(timeline) => parent_id.timeline == timeline && parent_id.origin == child.id().origin,
         None => false,
     };
-    let is_older = parent_id == SeriesId::LEGACY || parent.began_at() < child.began_at();
-    parent_id != child.id()
-        && is_older
+    began_before(parent, child)
         && (has_branched_off
             || descent.continues(parent_id)
             || parent_id.has_timeline_of(child.id()))

@@ -119,6 +119,8 @@ pub struct ArchivedEntry {
     pub term: Term,
     /// The entry's requests, in the encoding of [`store::command`](urd_store::command).
     pub batch: Bytes,
+    /// The member has replayed the entry, or caught up on it. Files do not store this.
+    pub(super) is_late: bool,
 }
 
 fn kind_number(kind: ArchiveFileKind) -> u32 {
@@ -229,7 +231,7 @@ pub(super) fn decode_record(
     if u32_at(head, 4) != record_crc(payload_bytes(head), &head[8..], &batch) {
         return None;
     }
-    Some(ArchivedEntry { moment, term, batch: batch.into() })
+    Some(ArchivedEntry { moment, term, batch: batch.into(), is_late: false })
 }
 
 pub(super) fn encode_trailer(records: u64, last: Moment, term: Term) -> Vec<u8> {

@@ -3,13 +3,13 @@
 //!
 //! ```text
 //! log     SERIES-END-first-KEYS-PRIORITY-previous.log
-//! base    SERIES-END-first-KEYS-PRIORITY-previous-parent-branch-continued-began.base
+//! base    SERIES-END-first-KEYS-PRIORITY-previous-parent-branch-continued-began[-predecessor].base
 //! SERIES  origin-timeline-number                     hexadecimal
 //! END     index-revision-time-term-hash              after the last entry
 //! ```
 //!
-//! The fields of [`ArchiveFile`] explain each part. Releases up to 0.2.0 wrote *legacy* names,
-//! which are still read:
+//! The fields of [`ArchiveFile`] explain each part. Releases up to 0.5.0 write no `predecessor`, and
+//! ignore a name that has one. Releases up to 0.2.0 wrote *legacy* names, which are still read:
 //!
 //! ```text
 //! 0001-000000012346-000000012399-000000005054-20260301T120010.000Z.log
@@ -154,7 +154,10 @@ pub struct SeriesDescent {
     /// The number of another series whose last entry the first member of this series had applied,
     /// or 0.
     pub continued_series_number: u32,
+    /// Later than all times of the series' ancestors, even if their clocks were ahead.
     pub began_at: UtcTime,
+    /// The hash that the newest of its parent series ended with when this series began.
+    pub predecessor_end: Option<EntryHash>,
 }
 
 impl SeriesDescent {
@@ -225,12 +228,14 @@ impl ArchiveFile {
         match self.kind {
             ArchiveFileKind::Log => format!("{common}-{previous_hash}.{LOG}"),
             ArchiveFileKind::Base => {
-                let SeriesDescent { parent, branch_index, continued_series_number, began_at } =
+                let SeriesDescent { parent, branch_index, continued_series_number, .. } =
                     self.descent;
+                let began_at = self.descent.began_at.compact();
+                let predecessor =
+                    self.descent.predecessor_end.map(|hash| format!("-{hash}")).unwrap_or_default();
                 let parent = parent.map_or(0, |parent| parent.0);
                 format!(
-                    "{common}-{previous_hash}-{parent:x}-{branch_index}-{continued_series_number:x}-{}.{BASE}",
-                    began_at.compact()
+                    "{common}-{previous_hash}-{parent:x}-{branch_index}-{continued_series_number:x}-{began_at}{predecessor}.{BASE}"
                 )
             }
         }
@@ -301,6 +306,7 @@ impl NameFields<'_> {
             branch_index: Index(self.next_decimal()?),
             continued_series_number: self.next_hexadecimal_u32()?,
             began_at: self.next_time()?,
+            predecessor_end: self.next_hexadecimal().map(EntryHash),
         })
     }
 

@@ -48,11 +48,12 @@ impl ArchiveQueue {
         revision: Option<Revision>,
         proposal: &[u8],
         batch: Bytes,
+        is_late: bool,
     ) {
         let queued_bytes = batch.len() + ENTRY_OVERHEAD_BYTES;
         let revision = revision.unwrap_or(UNKNOWN_REVISION);
         let moment = Moment { index, revision, time: UtcTime::now() };
-        let entry = AppliedRecord::new(moment, term, proposal, batch);
+        let entry = AppliedRecord::new(moment, term, proposal, batch).late_if(is_late);
         self.records.push(queued_bytes, |records| records.push(entry));
     }
 

@@ -138,9 +138,9 @@ pub async fn replay<D: Disk>(
     target: RestoreTarget,
     disk: D,
 ) -> Result<Restored<D>, RestoreError> {
-    let RestoreFiles { base, logs } = plan(archive, target)?;
-    let mut restored = Restored::from_base(archive, &base, disk).await?;
-    restored.apply_logs(archive, &logs, target, |_, _| Ok(true)).await?;
+    let files = plan(archive, target)?;
+    let mut restored = Restored::from_base(archive, &files.base, disk).await?;
+    restored.apply_logs(archive, &files, target, |_, _| Ok(true)).await?;
     restored.store.publish();
     Ok(restored)
 }
@@ -174,7 +174,7 @@ impl<D: Disk> Restored<D> {
     pub(super) async fn apply_logs(
         &mut self,
         archive: &ArchiveSource,
-        logs: &[ArchiveFile],
+        files: &RestoreFiles,
         target: RestoreTarget,
         mut should_continue: impl FnMut(&Store, UtcTime) -> Checked<bool>,
     ) -> Result<(), RestoreError> {
@@ -182,16 +182,15 @@ impl<D: Disk> Restored<D> {
             RestoreTarget::Revision(revision) => revision,
             RestoreTarget::Newest | RestoreTarget::Time(_) => Revision(i64::MAX),
         };
-        for log in logs {
+        for log in &files.logs {
             let mut reader = self.open_log(archive, log)?;
             while let Some(record) = reader.next_record()? {
                 // The first log may begin before the base snapshot's last entry.
                 if record.moment.index <= self.store.applied() {
                     continue;
                 }
-                // Earlier logs may have later times, from a clock that was ahead.
                 if matches!(target, RestoreTarget::Time(time) if record.moment.time > time)
-                    && Some(log) == logs.last()
+                    && record.moment.index > files.certain_until
                 {
                     return Ok(());
                 }
@@ -229,7 +228,7 @@ impl<D: Disk> Restored<D> {
         target_revision: Revision,
         file: &ArchiveReader,
     ) -> Result<bool, RestoreError> {
-        let ArchivedEntry { moment, term, batch } = record;
+        let ArchivedEntry { moment, term, batch, .. } = record;
         let index = moment.index;
         let damaged = |what: String| RestoreError::File(file.damaged(what));
         if index != self.store.applied().next() || *term < self.store.term() {

@@ -32,6 +32,9 @@ pub struct RestoreFiles {
     pub base: ArchiveFile,
     /// The logs after `base`, oldest first.
     pub logs: Vec<ArchiveFile>,
+    /// A restore to a time has the entries up to here, even if a wrong clock has given them later
+    /// times.
+    pub(super) certain_until: Index,
 }
 
 impl RestoreFiles {
@@ -88,7 +91,7 @@ impl RestorableSpan {
             .rfind(|base| is_before(base.end))
             .copied()
             .unwrap_or(self.oldest_base());
-        RestoreFiles { base, logs: self.logs_after(&base).to_vec() }
+        RestoreFiles { base, logs: self.logs_after(&base).to_vec(), certain_until: base.end.index }
     }
 }
 
@@ -123,8 +126,8 @@ pub enum NotArchived {
         spans: Vec<(UtcTime, UtcTime)>,
     },
     #[error(
-        "the time {time} is ambiguous, because a member's clock has jumped, or a member has crashed \
-         before it archived its entries. The candidates are {}. Look for the change with `urdutl \
+        "the time {time} is ambiguous, because a member's clock has jumped, or the member was \
+         down or cut off. The candidates are {}. Look for the change with `urdutl \
          archive log`, and choose a revision with urdutl's --to-revision, or the server's --restore-to",
         format_candidates(candidates)
     )]

@@ -5,10 +5,13 @@
 //! names: an entry whose time is out of line ([`is_step`]) gets a log of its own, and within a log
 //! the times never fall.
 //!
-//! A time is restored only if the readings pass it in exactly one place, and no reading elsewhere is
-//! much nearer to it. A step that is known to be a jump is no such place: a running member has
-//! recorded it (see `file`), or one of its readings is impossible. Any other step may be downtime, so
-//! it counts, and we never guess which of two places is the right one.
+//! Each state has a period, from the reading of its entry to that of the next. A time is restored
+//! only if exactly one period contains it, and no other reading falls into that period, which would
+//! discredit one of its ends. A step that a running member has recorded as a jump (see `file`) gives
+//! the state a period by each clock, and nothing in between. Any other step may be downtime, so it
+//! counts as a period, unless one of its readings is impossible.
+
+use std::ops::Range;
 
 use urd_archive_settings::UtcTime;
 use urd_base::ids::Index;
@@ -60,8 +63,8 @@ enum Passage {
     Entries,
     /// No entry, other than the one of this reading.
     Idle,
-    /// A recorded jump.
-    Jump,
+    /// A recorded jump, with the time of this reading's entry by the former clock.
+    Jump(UtcTime),
 }
 
 #[derive(Clone, Copy)]
@@ -130,7 +133,7 @@ pub(super) fn plan(
         base.index < moment.index || (base.index == moment.index && base.time <= target)
     });
     files.logs.retain(|log| log.end.index <= last_index);
-    Ok(files)
+    Ok(RestoreFiles { certain_until: moment.index, ..files })
 }
 
 /// The files of each span, without those that a newer span has again. Oldest first.
@@ -164,7 +167,7 @@ impl<'a> Readings<'a> {
             false => Passage::Entries,
         };
         let mut reading = Reading { series, span, moment: file.end, passage };
-        if let Some(mut previous) = self.all.last().copied() {
+        if let Some(previous) = self.all.last() {
             let (from, to) = (previous.moment.time, file.end.time);
             // Reading a file costs a request, so do it only where a jump can affect the result.
             if passage == Passage::Idle
@@ -172,9 +175,7 @@ impl<'a> Readings<'a> {
                 && ((from..to).contains(&self.target) || is_step_back(from, to))
                 && let Some(time) = (clocks.time_before_jump)(file)
             {
-                previous.moment.time = time.max(from);
-                self.all.push(Reading { passage, ..previous });
-                reading.passage = Passage::Jump;
+                reading.passage = Passage::Jump(time.max(from));
             } else if !is_step_back(from, to) {
                 reading.moment.time = to.max(from);
             }
@@ -188,44 +189,75 @@ impl<'a> Readings<'a> {
 
     /// Whether the reading lies in the future, or before any archive existed. A user who asks for
     /// such an early time means the clock that has shown it.
-    fn is_impossible(&self, place: usize) -> bool {
-        let time = self.time(place);
+    fn is_impossible(&self, time: UtcTime) -> bool {
         is_far_ahead(self.now, time)
             || (time < EARLIEST_POSSIBLE && self.target >= EARLIEST_POSSIBLE)
     }
 
-    /// Whether the clock is known to have jumped after the reading at `place`.
-    fn is_jump(&self, place: usize) -> bool {
-        self.is_impossible(place)
-            || (self.all.get(place + 1))
-                .is_some_and(|next| next.passage == Passage::Jump || self.is_impossible(place + 1))
+    /// The times that a clock may have shown between the reading at `place` and the next. The period
+    /// of the last reading ends with the target.
+    fn periods(&self, place: usize) -> Vec<Range<UtcTime>> {
+        let begin = self.time(place);
+        let Some(next) = self.all.get(place + 1) else {
+            return vec![begin..UtcTime(self.target.0.saturating_add(1))];
+        };
+        let end = next.moment.time;
+        match next.passage {
+            // The jump may have come at any moment of the idle time.
+            Passage::Jump(former_end) => {
+                let idle_ms = former_end.0 - begin.0;
+                vec![begin..former_end, UtcTime(end.0.saturating_sub(idle_ms))..end]
+            }
+            _ => vec![begin..end],
+        }
+    }
+
+    /// The times around the target that all clocks agree on for `place`. `None` if no believable
+    /// clock has shown the target there.
+    fn period_with_target(&self, place: usize) -> Option<Range<UtcTime>> {
+        let is_last = place + 1 == self.all.len();
+        let is_believable = |it: &Range<UtcTime>| {
+            !self.is_impossible(it.start) && (is_last || !self.is_impossible(it.end))
+        };
+        (self.periods(place).into_iter())
+            .filter(|it| it.contains(&self.target) && is_believable(it))
+            .reduce(|one, other| one.start.max(other.start)..one.end.min(other.end))
+    }
+
+    /// Whether another period of the series begins or ends within this `period` of `place`.
+    fn is_disturbed(&self, place: usize, period: &Range<UtcTime>) -> bool {
+        let series = self.all[place].series.id();
+        let is_within = |time: UtcTime| period.start < time && time < period.end;
+        (0..self.all.len())
+            .filter(|other| *other != place && self.all[*other].series.id() == series)
+            .any(|other| {
+                let has_end = other + 1 < self.all.len();
+                let periods = self.periods(other);
+                periods.iter().any(|it| is_within(it.start) || (has_end && is_within(it.end)))
+            })
     }
 
     /// The last reading before the target. `None` if the target precedes all readings. With
     /// `is_open_ended`, the state of the last reading holds for all later times.
     fn locate(&self, is_open_ended: bool) -> Result<Option<usize>, NotArchived> {
-        let passes = |place: &usize| {
-            let next = self.all.get(place + 1);
-            self.time(*place) <= self.target
-                && next.map_or(is_open_ended, |next| self.target < next.moment.time)
-        };
-        let (jumps, mut places): (Vec<usize>, Vec<usize>) =
-            (0..self.all.len()).filter(passes).partition(|place| self.is_jump(*place));
+        let place_count = self.all.len().saturating_sub(usize::from(!is_open_ended));
+        let mut places: Vec<(usize, Range<UtcTime>)> = (0..place_count)
+            .filter_map(|place| Some((place, self.period_with_target(place)?)))
+            .collect();
         // An ancestor may have gone on beside its descendant, which takes precedence once it has
         // begun. Only a clock that was behind gives the descendant earlier times.
-        if let Some(newest) = places.last().map(|place| self.all[*place].series)
+        if let Some(newest) = places.last().map(|(place, _)| self.all[*place].series)
             && newest.began_at() <= self.target
         {
-            places.retain(|place| self.all[*place].series.id() == newest.id());
+            places.retain(|(place, _)| self.all[*place].series.id() == newest.id());
         }
-        // If a jump leads over the target too, a small step back may hide a second place.
-        let skew_ms = if jumps.is_empty() { SKEW_MAX_MS } else { 0 };
-        let candidates = match places[..] {
-            [] if jumps.is_empty() => return Ok(None),
+        let candidates = match &places[..] {
+            [] if (0..place_count).all(|place| self.target < self.time(place)) => return Ok(None),
+            [] if !is_open_ended => return Ok(None),
             [] => vec![self.surroundings(None)],
-            [place] if self.has_nearest_readings(place, skew_ms) => return Ok(Some(place)),
-            [place] => vec![self.surroundings(Some(place))],
-            _ => places.iter().map(|place| self.range_after(*place)).collect(),
+            [(place, period)] if !self.is_disturbed(*place, period) => return Ok(Some(*place)),
+            [(place, _)] => vec![self.surroundings(Some(*place))],
+            _ => places.iter().map(|(place, _)| self.range_after(*place)).collect(),
         };
         Err(NotArchived::AmbiguousTime { time: self.target, candidates })
     }
@@ -243,23 +275,11 @@ impl<'a> Readings<'a> {
         ]
     }
 
-    /// Whether the readings around `place` are the nearest to the target, give or take `skew_ms`.
-    fn has_nearest_readings(&self, place: usize, skew_ms: u64) -> bool {
-        let [before, after] = self.nearest(Some(self.all[place].series));
-        // The first entry after a recorded jump has a reading by each clock.
-        let by_new_clock = self.all.get(place + 2).filter(|it| it.passage == Passage::Jump);
-        let next = self.all.get(place + 1).into_iter().chain(by_new_clock);
-        let next_time = next.map(|next| next.moment.time).min();
-        let is_at_most = |time: UtcTime, limit: UtcTime| time.0.saturating_sub(limit.0) <= skew_ms;
-        before.is_none_or(|before| is_at_most(self.time(before), self.time(place)))
-            && after.zip(next_time).is_none_or(|(after, next)| is_at_most(next, self.time(after)))
-    }
-
     /// The part of the log from the nearest reading on one side of the target to that on the other.
     fn surroundings(&self, place: Option<usize>) -> (Moment, Moment) {
         let [before, after] = self.nearest(place.map(|place| self.all[place].series));
         let last = self.all.len() - 1;
-        let after = after.filter(|after| !self.is_impossible(*after));
+        let after = after.filter(|after| !self.is_impossible(self.time(*after)));
         let ends = [before, after.or(Some(last)), place].into_iter().flatten();
         let (first, last) = (ends.clone().min().unwrap_or(0), ends.max().unwrap_or(last));
         (self.all[first].moment, self.all[last].moment)

@@ -109,7 +109,7 @@ fn replay_log<D: Disk>(
         window.append(std::slice::from_ref(&entry));
         if entry.index <= committed.0 {
             replay::apply(store, entry.clone())?;
-            replay::report_applied_entry(store, &entry, observer);
+            replay::report_applied_entry(store, &entry, observer, true);
             // Keep the newest applied entries for lagging followers.
             window.shrink(store.applied(), window_entries_max, WINDOW_BYTES_MAX);
         }
@@ -188,7 +188,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
             node,
             writer,
             disks: Disks::default(),
-            state: AppliedState::new(store, observer),
+            state: AppliedState::new(store, observer, Index(last_index)),
             apply_queue,
             since_checkpoint: LogSinceCheckpoint::new(checkpoint_index.next(), log_size),
             retention: Retention::new(options),
@@ -288,6 +288,9 @@ impl<D: Disk, P, R> Driver<D, P, R> {
             self.removal.record_commit(Index(message.commit));
         }
         self.retention.record_heartbeat(&message);
+        if let Some(index) = incoming::last_missed_request(&message) {
+            self.state.mark_late(index);
+        }
         let stepped = unanswered::step(&mut self.node, message);
         self.write_term_nonce();
         self.update_election_timeout();
@@ -378,6 +381,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
             return Ok(false);
         }
         assert!(output.write.is_none(), "invariant: the caller has started the last write");
+        self.state.raft_term = Term(self.node.raw.raft.term);
         if has_ready {
             self.handle_ready(output)?;
         }

@@ -117,8 +117,9 @@ impl ApplyObserver for ArchiveFeed {
         revision: Option<Revision>,
         proposal: &[u8],
         batch: Bytes,
+        is_late: bool,
     ) {
-        self.0.push(index, term, revision, proposal, batch);
+        self.0.push(index, term, revision, proposal, batch, is_late);
     }
 
     /// The first entry that the raft log must keep, so that a crash leaves no gap in the archive.

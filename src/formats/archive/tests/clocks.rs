@@ -116,20 +116,48 @@ fn an_idle_hour_is_not_taken_for_a_jump_that_a_step_back_undoes() {
 #[test]
 fn a_step_of_the_clock_does_not_spoil_the_idle_time_before_it() {
     for (step, at_start) in [(-8, false), (-8, true), (8, false), (8, true), (-HOUR, false)] {
-        for writes_just_before in [false, true] {
-            if step == -HOUR && writes_just_before {
-                continue;
-            }
+        let mut rig = Rig::new(0);
+        let (time, revision) = rig.put();
+        rig.wait(3 * 3600);
+        set_clock(&mut rig, step, at_start);
+        rig.write_for(30);
+        let case = format!("{step} s, at a start: {at_start}");
+        assert_restored(&rig, &[(UtcTime(time.0 + 1_800_000), revision)], &case);
+    }
+}
+
+/// The clock is wrong for a while, by more than the pauses between the writes. Every true time must
+/// give the true state or be refused, however the error begins and ends.
+#[test]
+fn no_time_is_restored_wrongly_around_a_wrong_clock() {
+    for error in [30, 240, HOUR, DECADE].into_iter().flat_map(|error| [error, -error]) {
+        for (shape, write_count) in (0..16).flat_map(|shape| [(shape, 1), (shape, 3)]) {
+            let [begins_at_start, ends_at_start, pauses_before_end, pauses_after_end] =
+                [1, 2, 4, 8].map(|bit| shape & bit != 0);
             let mut rig = Rig::new(0);
-            let (time, revision) = rig.put();
-            rig.wait(3 * 3600);
-            if writes_just_before {
-                rig.put();
+            let mut states = rig.write_for(10);
+            let pause = |rig: &mut Rig, states: &mut Vec<(UtcTime, i64)>| {
+                states.push((UtcTime(rig.true_time().0 + 2000), states[states.len() - 1].1));
+                rig.wait(5);
+            };
+            set_clock(&mut rig, error, begins_at_start);
+            states.extend(rig.write_for(5 * write_count));
+            if pauses_before_end {
+                pause(&mut rig, &mut states);
             }
-            set_clock(&mut rig, step, at_start);
-            rig.write_for(30);
-            let case = format!("{step} s, at a start: {at_start}, {writes_just_before}");
-            assert_restored(&rig, &[(UtcTime(time.0 + 1_800_000), revision)], &case);
+            set_clock(&mut rig, 0, ends_at_start);
+            if pauses_after_end {
+                pause(&mut rig, &mut states);
+            }
+            states.extend(rig.write_for(10));
+            rig.wait(10);
+            for (time, revision) in states {
+                let case = format!("{error} s, shape {shape}, {write_count} writes, at {time}");
+                match rig.restore(RestoreTarget::Time(time)) {
+                    Ok(restored) => assert_eq!(restored, revision, "{case}"),
+                    Err(_) => assert_ambiguous(&rig, (time, revision), &case),
+                }
+            }
         }
     }
 }

@@ -146,7 +146,7 @@ impl Rig {
     /// Puts a key, and crashes before that is archived. Starts again after a minute, in a new term.
     /// Returns a true time in between, with the revision then.
     pub(super) fn put_and_crash(&mut self) -> (UtcTime, i64) {
-        let mut replayed = self.apply_put();
+        let mut replayed = self.apply_put().late_if(true);
         let in_between = (UtcTime(self.true_time().0 + 2000), self.store.revision().0);
         self.now += Duration::from_secs(60);
         self.term = Term(self.term.0 + 1);

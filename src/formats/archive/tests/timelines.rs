@@ -94,25 +94,49 @@ fn a_restore_takes_the_newest_descendant_or_asks() {
 }
 
 #[test]
-fn a_wrong_clock_does_not_hide_that_the_parent_went_on() {
-    // The parent's clock was ahead at its last entry before the child began.
-    let mut parent = used(10, 0, 1, 9);
-    parent[1].end.time = UtcTime(5000);
-    let mut child = used(20, 10, 11, 19);
-    child[0].descent.began_at = UtcTime(5001);
-    assert_eq!(newest(&[parent.clone(), child.clone()], None), Ok(19));
-    let end = Moment { index: Index(15), revision: Revision(15), time: UtcTime(15) };
-    parent.push(ArchiveFile {
-        first_index: Index(10),
-        end,
-        previous_hash: EntryHash(4),
-        end_hash: EntryHash(6),
-        ..parent[1]
-    });
-    assert_eq!(newest(&[parent, child.clone()], None), Err(2));
-    // The child's clock was ahead when it began.
-    assert_eq!(newest(&[used(10, 0, 1, 9), child.clone()], None), Ok(19));
-    assert_eq!(newest(&[used(10, 0, 1, 25), child], None), Err(2));
+fn no_clock_decides_whether_an_ancestor_went_on() {
+    let with_times = |mut files: Vec<ArchiveFile>, times: [u64; 3], predecessor: Option<u64>| {
+        files[0].descent.began_at = UtcTime(times[0]);
+        files[0].descent.predecessor_end = predecessor.map(EntryHash);
+        (files[0].end.time, files[1].end.time) = (UtcTime(times[1]), UtcTime(times[2]));
+        files[1].end_hash = EntryHash(files[1].end.index.0 * 10);
+        files
+    };
+    let gone_on = |mut files: Vec<ArchiveFile>, time| {
+        let last = files[1];
+        let end = Moment { index: last.end.index.next(), time: UtcTime(time), ..last.end };
+        let (previous_hash, end_hash) = (last.end_hash, EntryHash(last.end_hash.0 + 2));
+        files.push(ArchiveFile { first_index: end.index, end, previous_hash, end_hash, ..last });
+        files
+    };
+    let times = || [1, 50, 9000].into_iter();
+    for (first, (second, third)) in
+        times().flat_map(|a| times().flat_map(move |b| times().map(move |c| (a, (b, c)))))
+    {
+        let began_at = first.max(second) + 1;
+        let parent = with_times(used(10, 0, 1, 9), [0, 0, first], None);
+        let child = with_times(used(20, 10, 11, 19), [began_at, second, second], Some(90));
+        let grandchild =
+            with_times(used(30, 20, 21, 29), [third.max(began_at + 1), third, third], Some(190));
+        assert_eq!(newest(&[parent.clone(), child.clone(), grandchild.clone()], None), Ok(29));
+        for time in times() {
+            let all = [parent.clone(), gone_on(child.clone(), time), grandchild.clone()];
+            assert_eq!(newest(&all, None), Err(2));
+            let all = [gone_on(parent.clone(), time), child.clone(), grandchild.clone()];
+            assert_eq!(newest(&all, None), Err(2));
+        }
+    }
+}
+
+#[test]
+fn a_base_has_a_name_with_and_without_a_predecessor() {
+    let mut base = used(20, 10, 11, 19)[0];
+    let of_earlier_releases = "0000000000000001-0000000000000014-0000000b-000000000011-11-\
+        19700101T000000.011Z-0-0000000000000002-11-0-u-0000000000000000-a-0-0-19700101T000000.011Z";
+    assert_eq!(ArchiveFile::parse(&format!("{of_earlier_releases}.base")), Some(base));
+    base.descent.predecessor_end = Some(EntryHash(4));
+    let name = format!("{of_earlier_releases}-0000000000000004.base");
+    assert_eq!(ArchiveFile::parse(&name), Some(base));
 }
 
 #[test]

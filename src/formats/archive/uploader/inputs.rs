@@ -104,6 +104,14 @@ impl AppliedRecord {
     /// The revision in `moment` is 0 if it is unknown. `proposal` is the encoded proposal id, or
     /// empty.
     pub fn new(moment: Moment, term: Term, proposal: &[u8], batch: Bytes) -> Self {
-        Self { record: ArchivedEntry { moment, term, batch }, proposal: hash_proposal(proposal) }
+        let record = ArchivedEntry { moment, term, batch, is_late: false };
+        Self { record, proposal: hash_proposal(proposal) }
+    }
+
+    /// Says whether the cluster may have committed the entry long before its time.
+    #[must_use]
+    pub fn late_if(mut self, is_late: bool) -> Self {
+        self.record.is_late = is_late;
+        self
     }
 }

@@ -90,11 +90,6 @@ impl ClientWrites {
         }
     }
 
-    /// Whether the entries of `term` were committed before this process first had a leader.
-    pub(super) fn precedes_process(&self, term: Term) -> bool {
-        self.first_term.is_none_or(|first_term| term < first_term)
-    }
-
     /// A write in `first_term` counts even if it came before the process started.
     fn has_write_since_process_start(&self) -> bool {
         self.newest_write
@@ -141,9 +136,14 @@ impl NewSeriesEvidence<'_> {
         // An ancestor may be any series with the same origin, or one from before the data had an
         // origin.
         let any_series_number = 0;
-        let origin = SeriesId::of(view.members().history(), any_series_number).origin;
+        let own_id = SeriesId::of(view.members().history(), any_series_number);
         for series in &all_series {
-            if series.id().origin == origin || Self::is_source_of_data(&descent, series) {
+            let is_parent =
+                series.id().has_timeline_of(own_id) || Self::is_source_of_data(&descent, series);
+            if is_parent && !series.newest().is_legacy() {
+                descent.predecessor_end = Some(series.newest().end_hash);
+            }
+            if is_parent || series.id().origin == own_id.origin {
                 let last_time = series.newest().end.time.max(series.began_at());
                 descent.began_at = descent.began_at.max(UtcTime(last_time.0 + 1));
             }

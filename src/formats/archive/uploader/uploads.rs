@@ -122,7 +122,7 @@ impl Uploader {
     /// matters because files expire only once a later base is older than the retention. False if no
     /// base leads to `newest`, which the caller checks separately.
     fn is_base_due(&self, newest: &ArchiveFile, time: UtcTime) -> bool {
-        let Some(RestoreFiles { base, logs }) = self.inventory.files_to_restore(newest) else {
+        let Some(RestoreFiles { base, logs, .. }) = self.inventory.files_to_restore(newest) else {
             return false;
         };
         let UploaderSettings { sizes, retention, .. } = self.settings;
@@ -230,11 +230,11 @@ impl Uploader {
         Ok(newest)
     }
 
-    /// An entry from before the start has the time of its replay, and may be as old as the entry
-    /// before it. That counts as a jump, so that a restore to a time in between does not omit it.
+    /// A late entry may be as old as the entry before it. That counts as a jump, so that a restore
+    /// to a time in between does not omit it.
     fn time_before_jump(&self, record: &ArchivedEntry, previous_time: UtcTime) -> Option<UtcTime> {
         let is_later = record.moment.time.0 > previous_time.0 + times::JITTER_MS;
-        if is_later && self.client_writes.precedes_process(record.term) {
+        if is_later && record.is_late {
             return Some(previous_time);
         }
         self.jumps.time_before_jump(record.moment.index)

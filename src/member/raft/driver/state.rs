@@ -25,13 +25,32 @@ pub(super) struct AppliedState {
     published: View,
     observer: Option<Box<dyn ApplyObserver>>,
     has_unpublished_changes: bool,
+    /// The entries up to here may have been committed while this member was down or cut off.
+    late_until: Index,
+    /// An entry of an earlier term may have been committed by a leader that could not say so.
+    pub(super) raft_term: Term,
 }
 
 impl AppliedState {
     /// The store starts out as changed, so that the first `Driver::publish` tells raft-rs which
     /// snapshot it can offer.
-    pub(super) fn new(store: Store, observer: Option<Box<dyn ApplyObserver>>) -> Self {
-        Self { published: store.view(), store, observer, has_unpublished_changes: true }
+    pub(super) fn new(
+        store: Store,
+        observer: Option<Box<dyn ApplyObserver>>,
+        last_at_start: Index,
+    ) -> Self {
+        Self {
+            published: store.view(),
+            raft_term: store.term(),
+            store,
+            observer,
+            has_unpublished_changes: true,
+            late_until: last_at_start,
+        }
+    }
+
+    pub(super) fn mark_late(&mut self, until: Index) {
+        self.late_until = self.late_until.max(until);
     }
 
     pub(super) fn store(&self) -> &Store {
@@ -61,7 +80,8 @@ impl AppliedState {
         let term = Term(entry.term);
         let outcomes = ready!(self.store.apply_slice(index, term, batch, work_left))?;
         self.has_unpublished_changes = true;
-        replay::report_applied_entry(&self.store, entry, &mut self.observer);
+        let is_late = index <= self.late_until || term < self.raft_term;
+        replay::report_applied_entry(&self.store, entry, &mut self.observer, is_late);
         Poll::Ready(Ok(outcomes))
     }
 

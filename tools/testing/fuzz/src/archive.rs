@@ -46,7 +46,13 @@ impl ArchiveTarget {
             samples::apply(&mut store, &commands);
             let time = UtcTime(1000 * second);
             let moment = Moment { index: store.applied(), revision: store.revision(), time };
-            agent.applied(moment, store.term(), &second.to_le_bytes(), samples::batch(&commands));
+            agent.applied(
+                moment,
+                store.term(),
+                &second.to_le_bytes(),
+                samples::batch(&commands),
+                false,
+            );
             let now = Duration::from_secs(second);
             let seen = UploaderInput {
                 view: store.view(),

@@ -469,7 +469,15 @@ impl World for SimulatedWorld {
 pub(super) struct AppliedEntries(pub(super) Rc<RefCell<Vec<(Index, Bytes)>>>);
 
 impl ApplyObserver for AppliedEntries {
-    fn applied(&mut self, index: Index, _: Term, _: Option<Revision>, _: &[u8], batch: Bytes) {
+    fn applied(
+        &mut self,
+        index: Index,
+        _: Term,
+        _: Option<Revision>,
+        _: &[u8],
+        batch: Bytes,
+        _: bool,
+    ) {
         self.0.borrow_mut().push((index, batch));
     }
 

@@ -25,6 +25,7 @@ impl ApplyObserver for Recorder {
         revision: Option<Revision>,
         proposal: &[u8],
         batch: Bytes,
+        _: bool,
     ) {
         let has_requests = !Batch::decode(batch).unwrap().commands().is_empty();
         assert_eq!(proposal.len(), if has_requests { 24 } else { 0 });

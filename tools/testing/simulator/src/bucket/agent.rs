@@ -64,14 +64,21 @@ impl UploadAgent {
     }
 
     /// Queues an applied entry for the next step. The arguments are those of
-    /// [`AppliedRecord::new`].
-    pub fn applied(&mut self, mut moment: Moment, term: Term, proposal: &[u8], batch: Bytes) {
+    /// [`AppliedRecord::new`] and [`AppliedRecord::late_if`].
+    pub fn applied(
+        &mut self,
+        mut moment: Moment,
+        term: Term,
+        proposal: &[u8],
+        batch: Bytes,
+        is_late: bool,
+    ) {
         if self.canary == Some(Canary::KeepsLatestTime) {
             moment.time = moment.time.max(self.latest_time.unwrap_or_default());
         }
         let is_ignored = self.canary == Some(Canary::IgnoresProposals) && !proposal.is_empty();
         let proposal = if is_ignored { &[0; 8][..] } else { proposal };
-        self.entries.push(AppliedRecord::new(moment, term, proposal, batch));
+        self.entries.push(AppliedRecord::new(moment, term, proposal, batch).late_if(is_late));
     }
 
     /// Runs one step. True while a base is partly uploaded.

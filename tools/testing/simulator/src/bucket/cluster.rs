@@ -236,8 +236,9 @@ impl ArchivedCluster {
         let Entry { proposal, batch, view, .. } = &self.entries[place];
         let moment = Moment { index: view.applied(), revision: view.revision(), time };
         readings.record(moment.index, view.term(), time);
+        let is_late = view.term() < self.store.term();
         if let Some(agent) = &mut self.members[member].agent {
-            agent.applied(moment, view.term(), proposal, batch.clone());
+            agent.applied(moment, view.term(), proposal, batch.clone(), is_late);
         }
     }
 

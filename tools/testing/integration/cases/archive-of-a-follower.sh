@@ -1,0 +1,28 @@
+#!/bin/bash
+# A follower with its own archive misses a write. It cannot date that write, so a restore to a time during its absence is refused.
+# shellcheck disable=SC2015,SC2317 # `wrong` applies if either step fails, and `eventually` calls functions.
+. "$(dirname "$0")/preamble.sh"
+
+start_follower() { start_members 2 --archive-dir "$T/archive" --archive-interval 100ms; }
+has_archived() { curl -sm 5 "http://127.0.0.1:$((C + 20))/metrics" | grep -qx "urd_archive_revision $1"; }
+restores() { rm -rf "$T/restored" && "$(dirname "$URD")/urdutl" restore --archive "$T/archive" --data-dir "$T/restored" "$@" >"$T/out" 2>&1; }
+now() { date -u +%FT%T.%3NZ; }
+
+start_members 01
+start_follower
+eventually at 0 get key >/dev/null 2>&1 && eventually elect 0 || wrong "m0 does not lead"
+at 0 put key first >/dev/null && eventually has_archived 2 || wrong "m2 archives nothing"
+end_members TERM 2
+at 0 put key missed >/dev/null || wrong "a put fails"
+absent=$(now)
+sleep 1.1
+start_follower
+eventually has_archived 3 && eventually at 2 get key >/dev/null 2>&1 || wrong "m2 does not catch up"
+present=$(now)
+sleep 0.01
+at 0 put key last >/dev/null && eventually has_archived 4 || wrong "m2 stops archiving"
+end_members TERM 2
+
+! restores --to-time "$absent" && grep -q 'ambiguous.*revisions 2 .* to 3 ' "$T/out" || wrong "during the absence: $(last_words "$T/out")"
+restores --to-time "$present" && grep -q 'revision 3 ' "$T/out" || wrong "after the absence: $(last_words "$T/out")"
+right
