@@ -13,12 +13,15 @@ has_version() { curl -sm 3 "http://127.0.0.1:$((C + 10 * $1))/version" | grep -q
 has_alarm() { at 0 alarm list 2>/dev/null | grep -q CORRUPT; }
 
 URD=$ETCD start_members 012
-eventually at 0 role add role-0 >/dev/null 2>&1 && at 0 lease grant 123456789 >/dev/null || wrong "etcd takes no role or lease"
+eventually at 0 role add role-0 >/dev/null 2>&1 && at 0 lease grant 123456789 >/dev/null && at 0 lease grant 70 >/dev/null || wrong "etcd takes no role or lease"
+at 0 user add user:secret >/dev/null || wrong "etcd takes no user"
 eventually at 0 put key written-0 >/dev/null 2>&1 || wrong "etcd takes no write"
 for n in 0 1 2; do eventually has_value $n written-0 || wrong "etcd's m$n lacks the write"; done
 # etcd logs its cluster version at some point, which must not be between two stops.
 for n in 0 1 2; do eventually has_version $n || wrong "etcd's m$n has no cluster version"; done
 for n in 0 1 2; do end_members TERM $n; done
+# Since etcd 3.5, all members store a password with the same salt.
+LC_ALL=C sed -i -E "s/(\\\$2a\\\$10\\\$).{53}/\\1$(printf '%53s' digest-0)/g" "$T"/m[012]/member/snap/db
 mkdir "$T/etcd" && cp -a "$T"/m[012] "$T/etcd"
 
 # Changes the value in the databases of these members, whose pages have no checksums, and migrates.
@@ -46,8 +49,8 @@ done
 eventually at 0 put another key >/dev/null 2>&1 || wrong "an alarm stays despite a majority"
 
 begin_again() { end_members KILL 0 1 2 && rm -r "$T"/m[012]* && cp -a "$T"/etcd/* "$T"; }
-# The keys are equal, but a role's name or a lease's TTL is not. The alarm lasts until the third member has started.
-for change in s/role-0/role-1/g 's/\x95\x9a\xef\x3a/\x95\x9a\xef\x3b/g'; do
+# The keys are equal, but a role's name, a password or a lease's TTL is not. The alarm lasts until the third member has started.
+for change in s/role-0/role-1/g s/digest-0/digest-1/g 's/\x95\x9a\xef\x3a/\x95\x9a\xef\x3b/g' 's/\([\x80-\xff]\{7\}[\x01-\x7f]\x10\)\x46/\1\x42/g'; do
     begin_again
     LC_ALL=C sed -i "$change" "$T/m0/member/snap/db"
     start_members 01

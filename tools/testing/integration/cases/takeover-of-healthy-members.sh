@@ -10,7 +10,8 @@ has_stored() { grep -qa "$2" "$T/m$1/member/snap/db"; }
 is_enabled() { at "$1" get key --consistency s 2>&1 | grep -q 'user name is empty'; }
 migrate() {
     rm "$T"/m?.log
-    start_members 012
+    start_members 01
+    start_members 2 --election-timeout 50000
     for n in 0 1 2; do eventually is_confirmed $n || wrong "$1: m$n does not finish its comparison: $(last_words "$T/m$n.log")"; done
     grep -hE 'contradict|CORRUPT|need a repair' "$T"/m?.log >"$T/out" && wrong "$1: healthy data count as damaged: $(last_words "$T/out")"
     eventually is_enabled 1 || wrong "$1: m1 requires no login"

@@ -11,6 +11,7 @@ use urd_proto::etcdserverpb::AlarmType;
 use urd_proto::etcdserverpb::alarm_request::AlarmAction;
 use urd_runtime as runtime;
 use urd_shard::ServerShard;
+use urd_start::comparison::contents;
 use urd_start::comparison::verdict::{DataSummary, Testimony, Verdict, judge};
 use urd_start::data_dir::DataDirError;
 use urd_store::View;
@@ -34,6 +35,8 @@ struct Check {
     caught_up: (Index, Revision),
     /// An operator has disarmed the alarm, so this process does not raise it again.
     is_overruled: bool,
+    /// The highest minimum TTL of the members that have responded so far.
+    ttl_floor: i64,
 }
 
 /// The result of one comparison.
@@ -59,7 +62,8 @@ pub async fn run(shard: Rc<ServerShard>, comparer: Comparer) {
         let view = &shard.published().view;
         (view.applied(), view.revision())
     };
-    let mut check = Check { shard, comparer, caught_up, is_overruled: false };
+    let ttl_floor = shard.host().shared.limits.lease_ttl_min;
+    let mut check = Check { shard, comparer, caught_up, is_overruled: false, ttl_floor };
     let mut pause = POLL_INTERVAL;
     for round_number in 1_u32.. {
         let circumstances = check.circumstances();
@@ -147,7 +151,7 @@ impl Check {
         Ok(Some(verdict))
     }
 
-    async fn compare(&self) -> Option<Round> {
+    async fn compare(&mut self) -> Option<Round> {
         let Comparer { own_id, conversion, transport, request_timeout, .. } = &self.comparer;
         let (granted_until, caught_up_revision) = self.caught_up;
         let view = self.view();
@@ -164,24 +168,39 @@ impl Check {
 
         // Leases and users have no history, and the members apply entries at different times. So
         // this member looks at its own before and after the others do.
-        let before = Statement::of(self.view(), granted_until, conversion).await?;
-        let request = StatementRequest { applied: before.applied, granted_until: granted_until.0 };
+        let shared = &self.shard.host().shared;
+        let (granted_until, ttl_floor) = (granted_until.0, self.ttl_floor);
+        let mut request = StatementRequest { applied: 0, granted_until, ttl_floor };
+        let before = Statement::of(shared, self.view(), request, conversion).await?;
+        request.applied = before.applied;
         let others = members.iter().map(|it| MemberId(it.id)).filter(|member| member != own_id);
-        let statements = join_all(others.map(async |member| {
+        let mut statements = join_all(others.map(async |member| {
             (member, statement::request(transport, member, request, *request_timeout).await)
         }))
         .await;
         linearizable(&self.shard).await.ok()?;
-        let after = Statement::of(self.view(), granted_until, conversion).await?;
+        let mut after = Statement::of(shared, self.view(), request, conversion).await?;
         let are_tables_comparable = before.tables == after.tables || statements.is_empty();
+        let responses = || statements.iter().filter_map(|(_, statement)| statement.as_ref());
+        self.ttl_floor = responses().map(|it| it.ttl_min).fold(ttl_floor, i64::max);
+        if self.ttl_floor > ttl_floor {
+            return None;
+        }
+        let passwords: Vec<_> = responses().chain([&after]).map(|it| &it.passwords[..]).collect();
+        let disputed = contents::disputed_passwords(&passwords);
+        for statement in statements.iter_mut().filter_map(|(_, it)| it.as_mut()).chain([&mut after])
+        {
+            statement.tables =
+                contents::with_passwords(statement.tables, &statement.passwords, &disputed);
+        }
 
         let keys_of = |member| hashes.iter().find(|(id, _)| *id == member).map(|(_, hash)| *hash);
         let own =
             DataSummary { keys: keys_of(*own_id), revision: Ordering::Equal, tables: after.tables };
         let testimony = |(member, statement): (MemberId, Option<Statement>)| {
             let mut data = DataSummary { keys: keys_of(member), ..own };
-            let statement = statement.filter(|it| it.applied <= after.applied);
-            if let Some(Statement { revision, tables, .. }) = statement {
+            let statement = statement.as_ref().filter(|it| it.applied <= after.applied);
+            if let Some(&Statement { revision, tables, .. }) = statement {
                 data.revision = revision.cmp(&revision.max(before.revision).min(after.revision));
                 data.tables = if are_tables_comparable { tables } else { own.tables };
             }
@@ -197,7 +216,7 @@ impl Check {
                 data,
             })
         };
-        let all = [(*own_id, Some(after))].into_iter().chain(statements);
+        let all = [(*own_id, Some(after.clone()))].into_iter().chain(statements);
         Some(Round {
             own,
             heard: all.filter_map(testimony).collect(),

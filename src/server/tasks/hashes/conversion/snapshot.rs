@@ -31,9 +31,11 @@ pub async fn before_install(
     if later.applied() <= own.applied() {
         return Ok(());
     }
+    let ttl_min = config.lease_ttl_min();
     let disk = arrived.incoming.disk();
     // The snapshot is verified, so a failed read means that our own files have nothing to prove.
-    let differs = disk.compute(move || contents::contradicts(&own, &later) == Ok(true)).await;
+    let differs =
+        disk.compute(move || contents::contradicts(&own, &later, ttl_min) == Ok(true)).await;
     if differs {
         let path = kept_files::save_before_snapshot(config, disk).await?;
         tracing::error!(

@@ -25,12 +25,14 @@ pub struct StatementRequest {
     /// The entry that the member must have applied.
     #[prost(uint64, tag = "1")]
     pub applied: u64,
-    /// The argument of [`contents::tables_hash`].
+    /// The arguments of [`contents::tables_hash`].
     #[prost(uint64, tag = "2")]
     pub granted_until: u64,
+    #[prost(int64, tag = "3")]
+    pub ttl_floor: i64,
 }
 
-#[derive(Clone, Copy, PartialEq, Message)]
+#[derive(Clone, PartialEq, Message)]
 pub struct Statement {
     #[prost(uint64, tag = "1")]
     pub applied: u64,
@@ -42,17 +44,38 @@ pub struct Statement {
     pub is_witness: bool,
     #[prost(bool, tag = "5")]
     pub had_other_data: bool,
+    /// See [`contents::passwords`].
+    #[prost(fixed64, repeated, tag = "6")]
+    pub passwords: Vec<u64>,
+    /// The member's minimum TTL.
+    #[prost(int64, tag = "7")]
+    pub ttl_min: i64,
 }
 
 impl Statement {
     /// `None` if the store's files are damaged, which the scrubber deals with.
-    pub async fn of(view: View, granted_until: Index, state: &ConversionState) -> Option<Self> {
+    pub async fn of(
+        shared: &MemberShared,
+        view: View,
+        request: StatementRequest,
+        state: &ConversionState,
+    ) -> Option<Self> {
         let (applied, revision) = (view.applied().0, view.revision().0);
-        let hashing = runtime::spawn_blocking(move || contents::tables_hash(&view, granted_until));
+        let passwords = contents::passwords(&view);
+        let hashing = runtime::spawn_blocking(move || {
+            contents::tables_hash(&view, Index(request.granted_until), request.ttl_floor)
+        });
         let tables = hashing.await.ok()?;
         let record = state.record();
-        let had_other_data = record.unconfirmed().is_some_and(|it| it.had_other_data);
-        Some(Self { applied, revision, tables, is_witness: record.is_witness(), had_other_data })
+        Some(Self {
+            applied,
+            revision,
+            tables,
+            is_witness: record.is_witness(),
+            had_other_data: record.unconfirmed().is_some_and(|it| it.had_other_data),
+            passwords,
+            ttl_min: shared.limits.lease_ttl_min,
+        })
     }
 }
 
@@ -77,7 +100,7 @@ pub async fn respond(
     for _ in 0..CATCH_UP_POLLS {
         if shared.publication.load().view.applied().0 >= request.applied {
             let view = shared.publication.load().view.clone();
-            let statement = Statement::of(view, Index(request.granted_until), &state).await;
+            let statement = Statement::of(&shared, view, request, &state).await;
             return Ok(statement.ok_or("the member's files are damaged")?.encode_to_vec().into());
         }
         runtime::sleep(POLL_INTERVAL).await;
