@@ -1,9 +1,10 @@
-//! Reads `/etc/resolv.conf` as glibc and Go do, skipping invalid lines.
+//! The settings of `/etc/resolv.conf`, with glibc's limits and defaults.
 
-use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
+use std::net::{SocketAddr, ToSocketAddrs};
 use std::time::Duration;
 use std::{env, fs};
 
+use resolv_conf::Config;
 use simple_dns::Name;
 
 const SERVERS_MAX: usize = 3;
@@ -25,21 +26,6 @@ pub(super) struct Conf {
     pub(super) rotates_servers: bool,
 }
 
-impl Default for Conf {
-    /// The defaults of resolv.conf(5).
-    fn default() -> Conf {
-        Conf {
-            servers: Vec::new(),
-            search_domains: Vec::new(),
-            ndots: 1,
-            timeout: Duration::from_secs(5),
-            attempts: 2,
-            is_tcp_only: false,
-            rotates_servers: false,
-        }
-    }
-}
-
 /// Reads the resolver's settings from `/etc/resolv.conf`. glibc's variables `LOCALDOMAIN` and
 /// `RES_OPTIONS` override that file.
 pub(super) fn of_system() -> Conf {
@@ -56,35 +42,29 @@ pub(super) fn of_system() -> Conf {
 
 /// If `text` has no search list, the domain of `host_name` is searched.
 fn parse(text: &str, host_name: &str) -> Conf {
-    let own_domain = host_name.split_once('.').map(|(_, domain)| domain);
-    let mut conf = Conf { search_domains: search_list(own_domain.into_iter()), ..Conf::default() };
-    for line in text.lines() {
-        let mut words = line.split(['#', ';']).next().unwrap_or_default().split_whitespace();
-        match words.next() {
-            Some("nameserver") if conf.servers.len() < SERVERS_MAX => {
-                conf.servers.extend(words.next().and_then(parse_server));
-            }
-            Some("domain") => conf.search_domains = search_list(words.take(1)),
-            Some("search") => conf.search_domains = search_list(words),
-            Some("options") => words.for_each(|word| apply_option(&mut conf, word)),
-            _ => {}
-        }
+    // glibc and Go skip what they do not understand.
+    let (file, _skipped) = Config::parse_with_errors(text.as_bytes());
+    // `to_socket_addrs` finds the interface of an address such as `fe80::1%eth0`.
+    let addresses = file.nameservers.iter().map(|ip| (ip.to_string(), 53).to_socket_addrs());
+    let mut servers: Vec<_> =
+        addresses.filter_map(|it| it.ok()?.next()).take(SERVERS_MAX).collect();
+    if servers.is_empty() {
+        servers.push(([127, 0, 0, 1], 53).into());
     }
-    if conf.servers.is_empty() {
-        conf.servers.push(([127, 0, 0, 1], 53).into());
+    let search_domains = if file.get_search().is_some() || file.get_domain().is_some() {
+        file.get_last_search_or_domain().filter_map(|domain| parse_name(domain)).collect()
+    } else {
+        host_name.split_once('.').and_then(|(_, domain)| parse_name(domain)).into_iter().collect()
+    };
+    Conf {
+        servers,
+        search_domains,
+        ndots: file.ndots.min(15) as usize,
+        timeout: Duration::from_secs(file.timeout.clamp(1, 30).into()),
+        attempts: file.attempts.clamp(1, 5) as usize,
+        is_tcp_only: file.use_vc,
+        rotates_servers: file.rotate,
     }
-    conf
-}
-
-/// Parses a name server's IP address, which may name an interface: `fe80::1%eth0`. `None` for other
-/// text, such as a host name.
-fn parse_server(word: &str) -> Option<SocketAddr> {
-    word.split('%').next()?.parse::<IpAddr>().ok()?;
-    (word, 53).to_socket_addrs().ok()?.next()
-}
-
-fn search_list<'a>(domains: impl Iterator<Item = &'a str>) -> Vec<Name<'static>> {
-    domains.filter_map(parse_name).collect()
 }
 
 /// Parses a DNS name, which may end with a dot. `None` if it is too long or not ASCII, or a label
@@ -97,25 +77,15 @@ pub(super) fn parse_name(text: &str) -> Option<Name<'static>> {
     Name::new(text).ok().map(Name::into_owned)
 }
 
-/// Applies one word of an `options` line of resolv.conf, such as `ndots:2`. Numbers are clamped as
-/// in resolv.conf(5).
-fn apply_option(conf: &mut Conf, option: &str) {
-    let (name, number) = option.split_once(':').unwrap_or((option, ""));
-    match (name, number.parse::<usize>()) {
-        ("ndots", Ok(dots)) => conf.ndots = dots.min(15),
-        ("timeout", Ok(seconds)) => {
-            conf.timeout = Duration::from_secs(seconds.clamp(1, 30) as u64);
-        }
-        ("attempts", Ok(attempts)) => conf.attempts = attempts.clamp(1, 5),
-        ("use-vc" | "usevc" | "tcp", _) => conf.is_tcp_only = true,
-        ("rotate", _) => conf.rotates_servers = true,
-        _ => {}
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    impl Default for Conf {
+        fn default() -> Conf {
+            parse("", "")
+        }
+    }
 
     fn servers(conf: &Conf) -> Vec<String> {
         conf.servers.iter().map(ToString::to_string).collect()
@@ -143,5 +113,15 @@ mod tests {
         let conf = parse("", "host.own.test");
         assert_eq!(servers(&conf), ["127.0.0.1:53"]);
         assert_eq!(search(&conf), ["own.test"]);
+        assert_eq!((conf.ndots, conf.timeout.as_secs(), conf.attempts), (1, 5, 2));
+    }
+
+    /// systemd-resolved writes `search .` if it has no domains.
+    #[test]
+    fn the_last_search_list_counts_even_if_it_is_empty() {
+        assert_eq!(search(&parse("search a.test\ndomain b.test", "host.own.test")), ["b.test"]);
+        for text in ["search a.test\nsearch .", "search a.test\nsearch "] {
+            assert!(parse(text, "host.own.test").search_domains.is_empty(), "{text}");
+        }
     }
 }
