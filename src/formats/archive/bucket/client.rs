@@ -36,7 +36,7 @@ use urd_client::http1::{HttpAnswer, HttpCause};
 use self::keys::AccessKeys;
 use self::retry::{FailedAttempt, Retries};
 use self::server::BucketServer;
-use self::xml::Element;
+use self::xml::{BegunUpload, CompletionResponse, ListResponse};
 use crate::archive::file::ArchiveFileError;
 
 const SIGNATURE_LIFE: Duration = Duration::from_secs(900);
@@ -196,26 +196,23 @@ impl BucketClient {
 
     /// Parses one response of S3's `ListObjectsV2`. Skips keys outside of the archive's prefix.
     fn read_page(&self, answer: &HttpAnswer) -> Result<ListingPage, String> {
-        let result = Element::parse(&answer.body)?;
-        if result.name != "ListBucketResult" {
-            return Err("it is not a ListBucketResult".to_owned());
-        }
-        let is_encoded = result.value("EncodingType") == Some("url");
+        let ListResponse::ListBucketResult(result) = xml::parse(&answer.body)?;
+        let is_encoded = result.encoding_type.value() == Some("url");
         let mut objects = Vec::new();
-        for object in result.children("Contents") {
-            let key = &object.child("Key").ok_or("an object has no key")?.text;
-            let key = if is_encoded { decode_key(key) } else { key.clone() };
-            let bytes = object.value("Size").unwrap_or("0").parse();
+        for object in result.contents {
+            let key = object.key.ok_or("an object has no key")?;
+            let key = if is_encoded { decode_key(&key) } else { key };
+            let bytes = object.size.value().unwrap_or("0").parse();
             let bytes = bytes.or(Err("the size of an object is not a number"))?;
             if let Some(name) = key.strip_prefix(&self.address.prefix) {
-                let etag = object.value("ETag").map(str::to_owned);
-                let class = object.value("StorageClass");
+                let etag = object.e_tag.value().map(str::to_owned);
+                let class = object.storage_class.value();
                 let is_cold = class.is_some_and(|class| COLD_CLASSES.contains(&class));
                 objects.push(ListedObject { name: name.to_owned(), bytes, is_cold, etag });
             }
         }
-        let token = result.value("NextContinuationToken").map(str::to_owned);
-        let next_token = match result.value("IsTruncated").map(str::to_ascii_lowercase).as_deref() {
+        let token = result.next_continuation_token.value().map(str::to_owned);
+        let next_token = match result.is_truncated.value().map(str::to_ascii_lowercase).as_deref() {
             Some("false" | "0") => None,
             Some(_) => Some(token.ok_or("the listing is truncated but has no continuation token")?),
             None => token,
@@ -278,8 +275,8 @@ impl BucketClient {
             request.sign(self.bucket.create_multipart_upload(Some(keys), &request.key))
         };
         self.send(&request, sign, |answer| {
-            let result = Element::parse(&answer.body)?;
-            Ok(result.value("UploadId").ok_or("it has no UploadId")?.to_owned())
+            let BegunUpload { upload_id } = xml::parse(&answer.body)?;
+            Ok(upload_id.value().ok_or("it has no UploadId")?.to_owned())
         })
     }
 
@@ -325,11 +322,8 @@ impl BucketClient {
             ))
         };
         let outcome = self.send(&request, sign, |answer| {
-            let result = Element::parse(&answer.body)?;
-            // Some servers call it `CompleteMultipartUploadResponse` or
-            // `CompleteMultipartUploadOutput`.
-            if !result.name.starts_with("CompleteMultipartUpload")
-                || result.value("ETag").or(result.value("Key")).is_none()
+            let CompletionResponse::Completed(object) = xml::parse(&answer.body)?;
+            if object.e_tag.value().is_none() && object.key.is_none_or(|key| key.trim().is_empty())
             {
                 return Err("it does not confirm the object".to_owned());
             }

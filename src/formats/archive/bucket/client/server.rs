@@ -14,7 +14,7 @@ use urd_client::http1::{
 use urd_client::tls::web_tls_config;
 
 use super::retry::{FailedAttempt, RETRY_TIME};
-use super::xml::Element;
+use super::xml::{self, ErrorDetails, ErrorRoot, Text, WrappedError};
 
 const TIMEOUTS: Timeouts = Timeouts { connect: Duration::from_secs(5), response: RETRY_TIME };
 const LIMITS: HttpLimits = HttpLimits { time: Duration::from_secs(120), response_bytes: 64 << 20 };
@@ -77,18 +77,19 @@ impl BucketServer {
     /// the status 200.
     pub(super) fn refusal(&self, answer: &HttpAnswer) -> Option<FailedAttempt> {
         let status = StatusCode::from_u16(answer.status).unwrap_or(StatusCode::BAD_GATEWAY);
-        let root = Element::parse(&answer.body).unwrap_or_default();
-        if status.is_success() && !["Error", "ErrorResponse"].contains(&root.name.as_str()) {
+        if status.is_success() && xml::parse::<ErrorRoot>(&answer.body).is_err() {
             return None;
         }
-        // STS wraps its error in an `ErrorResponse`.
-        let error = root.child("Error").unwrap_or(&root);
-        let shortened_field = |name| -> String {
-            error.value(name).unwrap_or_default().chars().take(QUOTED_CHARS_MAX).collect()
+        let error: ErrorDetails = match xml::parse(&answer.body) {
+            Ok(WrappedError { error }) => error,
+            Err(_) => xml::parse(&answer.body).unwrap_or_default(),
         };
-        let code = shortened_field("Code");
+        let shortened = |text: &Text| -> String {
+            text.value().unwrap_or_default().chars().take(QUOTED_CHARS_MAX).collect()
+        };
+        let code = shortened(&error.code);
         let reason =
-            format!("{} responds {status}: {code} {}", self.origin, shortened_field("Message"));
+            format!("{} responds {status}: {code} {}", self.origin, shortened(&error.message));
         let retry_after = retry_after(answer);
         let is_transient = status.is_success()
             || status.is_server_error()

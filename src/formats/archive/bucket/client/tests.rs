@@ -108,6 +108,37 @@ fn a_listing_may_have_any_namespace() {
 }
 
 #[test]
+fn a_listing_may_have_folders_between_its_objects() {
+    let s3 = Mock::start(vec![ok("<ListBucketResult>
+         <Contents><Key>p q/a </Key><Size/><ETag>&#34;1&quot;</ETag></Contents>
+         <CommonPrefixes><Prefix>p q/b/</Prefix></CommonPrefixes>
+         <Contents><Owner><ID>1</ID></Owner><StorageClass>GLACIER</StorageClass><Key>p q/c</Key></Contents>
+         <NextContinuationToken/></ListBucketResult>")]);
+    let listed = s3.client(&KEYS).list("", None).unwrap();
+    let listed: Vec<_> =
+        listed.iter().map(|it| (it.name.as_str(), it.etag.as_deref(), it.is_cold)).collect();
+    assert_eq!(listed, [("a ", Some("\"1\""), false), ("c", None, true)]);
+}
+
+#[test]
+fn no_part_of_a_listing_is_a_listing() {
+    let whole = "<ListBucketResult><Name>b</Name><Contents><Key>a</Key></Contents>\
+                 <IsTruncated>false</IsTruncated><Owner><ID>1</ID></Owner></ListBucketResult>";
+    for end in 0..=whole.len() {
+        let parsed = super::xml::parse::<super::ListResponse>(&whole.as_bytes()[..end]);
+        assert_eq!(parsed.is_ok(), end == whole.len(), "{}", &whole[..end]);
+    }
+}
+
+#[test]
+fn an_error_may_have_an_unescaped_message() {
+    let body = "<Error><Code>AccessDenied</Code><Message>GET /?a=1&b=2</Message></Error>";
+    let s3 = Mock::start(vec![response(403, "", body)]);
+    let error = s3.client(&KEYS).delete("a").unwrap_err().to_string();
+    assert!(error.ends_with("AccessDenied GET /?a=1&b=2"), "{error}");
+}
+
+#[test]
 fn an_incomplete_listing_is_not_an_empty_bucket() {
     let s3 = Mock::start(vec![
         ok("<html>Log in</html>"),
@@ -140,6 +171,7 @@ fn a_completion_counts_when_the_server_confirms_the_object() {
     };
     let whole = " <CompleteMultipartUploadResult><ETag>1</ETag></CompleteMultipartUploadResult>";
     finish(vec![refusal(200, "", "InternalError"), ok(whole)]).unwrap();
+    finish(vec![ok(&whole.replace("Result", "Response").replace("ETag", "Key"))]).unwrap();
     let unconfirmed =
         ["<?xml version='1.0'?>\n  ", "", &whole[..40], "<CompleteMultipartUploadResult/>"];
     finish([&unconfirmed.map(ok)[..], &[listing("older")]].concat()).unwrap_err();

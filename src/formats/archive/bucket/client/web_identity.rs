@@ -15,7 +15,7 @@ use urd_client::http1::{HttpAnswer, HttpCause};
 
 use super::retry::FailedAttempt;
 use super::server::{BucketServer, server_time};
-use super::xml::Element;
+use super::xml::{self, AssumeRoleResponse};
 
 /// The longest life of STS' keys. Keys that claim a longer one are renewed as if they had this one.
 const KEY_LIFETIME_MAX: Duration = Duration::from_secs(12 * 3600);
@@ -139,16 +139,13 @@ fn cut_before_token<'a>(text: &'a str, token: &str) -> &'a str {
 /// The keys' lifetime is measured by the server's clock, and counts from `asked_at`, when the
 /// request was sent.
 fn read_session(answer: &HttpAnswer, asked_at: Instant) -> Result<Session, String> {
-    let response = Element::parse(&answer.body)?;
-    let result = response.child("AssumeRoleWithWebIdentityResult");
-    let credentials = result.and_then(|it| it.child("Credentials")).ok_or("it has no keys")?;
-    let value = |name| credentials.value(name).ok_or_else(|| format!("it has no {name}"));
+    let given = xml::parse::<AssumeRoleResponse>(&answer.body)?.result.credentials;
     let keys = Credentials::new_with_token(
-        value("AccessKeyId")?,
-        value("SecretAccessKey")?,
-        value("SessionToken")?,
+        given.access_key_id.value().ok_or("it has no AccessKeyId")?,
+        given.secret_access_key.value().ok_or("it has no SecretAccessKey")?,
+        given.session_token.value().ok_or("it has no SessionToken")?,
     );
-    let expiration = DateTime::parse_from_rfc3339(value("Expiration")?);
+    let expiration = DateTime::parse_from_rfc3339(given.expiration.value().unwrap_or_default());
     let expiration = expiration.or(Err("its Expiration is not a time"))?.to_utc();
     let lifetime =
         (expiration - server_time(answer)).to_std().unwrap_or_default().min(KEY_LIFETIME_MAX);
