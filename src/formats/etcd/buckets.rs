@@ -16,6 +16,7 @@
 //!
 //! Numbers are big-endian. The protobuf messages are those of the client API, except for leases.
 
+use data_encoding::HEXLOWER;
 use prost::Message;
 use prost::bytes::Buf;
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
@@ -25,7 +26,7 @@ use urd_base::ids::Revision;
 use urd_base::numbers::ByteReader;
 use urd_proto::etcdserverpb;
 
-use super::{EtcdFileError, hex};
+use super::EtcdFileError;
 
 /// The bucket with all changes of all keys, in the order of revisions.
 pub const KEY: &str = "key";
@@ -72,7 +73,7 @@ pub mod meta {
 
 /// The error for a record that cannot be decoded.
 pub fn refused(bucket: &'static str, key: &[u8], reason: impl ToString) -> EtcdFileError {
-    EtcdFileError::Record { bucket, key: hex(key), reason: reason.to_string() }
+    EtcdFileError::Record { bucket, key: HEXLOWER.encode(key), reason: reason.to_string() }
 }
 
 /// Decodes a big-endian `u64`. `None` unless `value` has exactly 8 bytes.

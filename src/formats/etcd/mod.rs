@@ -114,10 +114,6 @@ fn map_file(path: &Path) -> Result<Bytes, Unreadable> {
     open().map(Bytes::from_owner).map_err(|source| Unreadable { path: path.to_owned(), source })
 }
 
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
 impl From<Box<Damage>> for EtcdFileError {
     fn from(damage: Box<Damage>) -> Self {
         Self::Store(damage.into())

@@ -7,12 +7,13 @@ use std::collections::HashSet;
 
 use aws_lc_rs::digest::{SHA256, SHA256_OUTPUT_LEN, digest};
 use crc32c::crc32c_append;
+use data_encoding::HEXLOWER;
 use serde::Serialize;
 use urd_base::ids::Revision;
 
+use super::EtcdFileError;
 use super::bolt::read::Database;
 use super::buckets::{self, meta};
-use super::{EtcdFileError, hex};
 
 /// Every database's length is a multiple of this.
 const SECTOR_BYTES: usize = 512;
@@ -38,8 +39,8 @@ pub fn verify(database: &Database) -> Result<(), EtcdFileError> {
     let found = digest(&SHA256, bytes);
     if found.as_ref() != expected {
         return Err(EtcdFileError::WrongHash {
-            found: hex(found.as_ref()),
-            expected: hex(expected),
+            found: HEXLOWER.encode(found.as_ref()),
+            expected: HEXLOWER.encode(expected),
         });
     }
     Ok(())

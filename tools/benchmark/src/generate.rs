@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use prost::encoding::{encode_varint, encoded_len_varint};
+use urd_base::random::SplitMix64;
 
 const VARINT_BYTES_MAX: usize = 10;
 
@@ -42,10 +43,7 @@ pub(crate) fn varint(value: u64) -> ([u8; VARINT_BYTES_MAX], usize) {
 
 /// Number `nth` of the random sequence of `seed` (SplitMix64).
 pub(crate) fn seeded_random(seed: u64, nth: u64) -> u64 {
-    let mut z = seed.wrapping_add(nth.wrapping_add(1).wrapping_mul(0x9e37_79b9_7f4a_7c15));
-    z = (z ^ z >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    z = (z ^ z >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);
-    z ^ z >> 31
+    SplitMix64::new(seed.wrapping_add(nth.wrapping_mul(SplitMix64::INCREMENT))).draw()
 }
 
 /// Maps a random number to one below `bound`.

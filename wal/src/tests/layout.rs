@@ -1,5 +1,7 @@
 //! The format is the one in `FORMAT.md`, and decoding refuses all other bytes.
 
+use data_encoding::HEXLOWER;
+
 use super::*;
 use crate::format::*;
 
@@ -81,10 +83,13 @@ fn a_segment_to_the_byte() {
     let header =
         SegmentHeader { id: SegmentId(3), block_bytes: 512, bytes: 16384, salt: 0x01020304 };
     assert_eq!(
-        hex(&header.encode()),
+        HEXLOWER.encode(&header.encode()),
         "7572642d77616c0a 01000000 00020000 0300000000000000 00400000 04030201 HEADER"
             .replace(' ', "")
-            .replace("HEADER", &hex(&crc32fast::hash(&header.encode()[..32]).to_le_bytes()))
+            .replace(
+                "HEADER",
+                &HEXLOWER.encode(&crc32fast::hash(&header.encode()[..32]).to_le_bytes())
+            )
     );
     assert_eq!(SegmentHeader::decode(&header.encode()), Ok(header));
     let mut write = [0xee; 512];
@@ -101,23 +106,19 @@ fn a_segment_to_the_byte() {
         hasher.finalize()
     };
     let expected = [
-        hex(&crc(&write[4..48]).to_le_bytes()),
+        HEXLOWER.encode(&crc(&write[4..48]).to_le_bytes()),
         "88776655 10000000 01000000 0300000000000000 2900000000000000".into(),
         "0200000000000000 00200000 54000000".into(),
-        hex(&crc(&write[52..84]).to_le_bytes()),
-        hex(&crc(&write[4..48]).to_le_bytes()),
+        HEXLOWER.encode(&crc(&write[52..84]).to_le_bytes()),
+        HEXLOWER.encode(&crc(&write[4..48]).to_le_bytes()),
         "04000000 05000000 0300000000000000 2a00000000000000".into(),
-        hex(b"abcd"),
+        HEXLOWER.encode(b"abcd"),
     ];
-    assert_eq!(hex(&write[..84]), expected.concat().replace(' ', ""));
+    assert_eq!(HEXLOWER.encode(&write[..84]), expected.concat().replace(' ', ""));
     assert_eq!(last, crc(&write[52..84]));
     assert!(write[84..].iter().all(|byte| *byte == 0), "the padding is zero");
     let frame = Frame::decode(&write, header.salt).expect("sound");
     assert_eq!(WriteHead::decode(&frame), Ok(head));
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 #[test]

@@ -1,5 +1,7 @@
 //! Examples of RFC 7541, malformed blocks and random bytes.
 
+use data_encoding::HEXLOWER_PERMISSIVE;
+
 use super::*;
 
 type Owned = Vec<(String, String)>;
@@ -22,10 +24,7 @@ fn list(fields: &[(&str, &str)]) -> Result<Owned, HeaderError> {
 
 fn bytes(hex: &str) -> Vec<u8> {
     let digits: Vec<u8> = hex.bytes().filter(u8::is_ascii_hexdigit).collect();
-    digits
-        .chunks(2)
-        .map(|pair| u8::from_str_radix(std::str::from_utf8(pair).unwrap(), 16).unwrap())
-        .collect()
+    HEXLOWER_PERMISSIVE.decode(&digits).unwrap()
 }
 
 /// RFC 7541, appendices C.2.1 to C.2.4.

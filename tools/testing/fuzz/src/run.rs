@@ -16,6 +16,7 @@ use std::sync::{Arc, Mutex, Once};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use data_encoding::{HEXLOWER, HEXLOWER_PERMISSIVE};
 use fastrand::Rng;
 use rustix::time::{ClockId, clock_gettime};
 
@@ -126,24 +127,12 @@ impl fmt::Display for FuzzReport {
 }
 
 fn describe(target: &str, seed: u64, fault: &FuzzFault, input: &[u8]) -> String {
-    format!("FOUND by {target}, seed {seed}: {fault}\n  input: {}\n", hex(input))
+    format!("FOUND by {target}, seed {seed}: {fault}\n  input: {}\n", HEXLOWER.encode(input))
 }
 
-/// Formats an input as findings print it.
-pub fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
-/// Parses the text of [`hex`]. Ignores whitespace.
+/// Parses an input as findings print it. Ignores whitespace.
 pub fn from_hex(text: &str) -> Option<Vec<u8>> {
-    let digits: Option<Vec<u8>> = text
-        .chars()
-        .filter(|character| !character.is_whitespace())
-        .map(|character| u8::try_from(character.to_digit(16)?).ok())
-        .collect();
-    let digits = digits?;
-    let (pairs, []) = digits.as_chunks::<2>() else { return None };
-    Some(pairs.iter().map(|[high, low]| high << 4 | low).collect())
+    HEXLOWER_PERMISSIVE.decode(text.replace(char::is_whitespace, "").as_bytes()).ok()
 }
 
 /// The run of a thread, for the panic hook.

@@ -2,7 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use super::run::{FuzzBounds, FuzzFault, execute, from_hex, hex, run};
+use data_encoding::HEXLOWER;
+
+use super::run::{FuzzBounds, FuzzFault, execute, from_hex, run};
 use super::*;
 
 /// A target with a bug that needs several steps to find.
@@ -54,9 +56,12 @@ fn a_bug_is_found_and_can_be_reproduced() {
     assert!(message.starts_with("a planted bug (") && message.contains("tests.rs"), "{message}");
     assert_eq!(finding.input.len(), 41, "the input must be as short as possible");
     assert!(report.outcomes >= 3 && report.corpus.len() >= report.outcomes, "{report}");
-    assert!(report.to_string().contains(&hex(&finding.input)), "the report must contain the input");
+    assert!(
+        report.to_string().contains(&HEXLOWER.encode(&finding.input)),
+        "the report must contain the input"
+    );
     // Parse the printed input.
-    let printed = from_hex(&hex(&finding.input)).unwrap();
+    let printed = from_hex(&HEXLOWER.encode(&finding.input)).unwrap();
     assert_eq!(execute(&toy, 1, &printed).unwrap_err(), finding.fault);
     assert!(execute(&Toy { is_correct: true }, 1, &printed).is_ok());
 }
@@ -83,8 +88,7 @@ fn a_run_can_start_with_an_earlier_corpus() {
 }
 
 #[test]
-fn inputs_are_printed_and_read_back() {
-    assert_eq!(hex(&[0, 0xa5, 0xff]), "00a5ff");
+fn printed_inputs_are_read_back() {
     assert_eq!(from_hex("00 A5\nff"), Some(vec![0, 0xa5, 0xff]));
     assert_eq!(from_hex("0"), None);
     assert_eq!(from_hex("zz"), None);

@@ -5,6 +5,7 @@ use std::sync::mpsc::{self, Receiver, Sender};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use data_encoding::HEXLOWER;
 use prost::Message;
 use rustix::process::Signal;
 use tokio::net::{TcpListener, TcpStream};
@@ -199,10 +200,8 @@ async fn a_collector_gets_the_spans_of_sampled_calls() {
         let call = call.expect("the call of the put");
         assert_eq!((&*call.name, call.kind), ("etcdserverpb.KV/Put", 2));
         assert_eq!(text(&call.attributes, "rpc.response.status_code"), Some("OK"));
-        let hexadecimal =
-            |bytes: &[u8]| -> String { bytes.iter().map(|byte| format!("{byte:02x}")).collect() };
-        assert_eq!(hexadecimal(&call.parent_span_id), parent);
-        assert_eq!(hexadecimal(&call.trace_id) == SAMPLED[3..35], key == "parent");
+        assert_eq!(HEXLOWER.encode(&call.parent_span_id), parent);
+        assert_eq!(HEXLOWER.encode(&call.trace_id) == SAMPLED[3..35], key == "parent");
         let stages = spans.iter().filter(|span| span.parent_span_id == put.span_id);
         let names: Vec<&str> = stages.clone().map(|span| &*span.name).collect();
         assert!(["queue", "log", "apply"].iter().all(|it| names.contains(it)), "{names:?}");

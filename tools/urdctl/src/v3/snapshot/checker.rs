@@ -1,6 +1,7 @@
 //! Checks the SHA-256 at the end of a snapshot that arrives in pieces.
 
 use aws_lc_rs::digest::{Context, SHA256, SHA256_OUTPUT_LEN};
+use data_encoding::HEXLOWER;
 
 use crate::failure::Failure;
 
@@ -46,16 +47,12 @@ impl Sha256Checker {
         }
         let computed = self.hash.finish();
         if computed.as_ref() != self.unhashed_tail {
-            let computed = hex(computed.as_ref());
-            let expected = hex(&self.unhashed_tail);
+            let computed = HEXLOWER.encode(computed.as_ref());
+            let expected = HEXLOWER.encode(&self.unhashed_tail);
             return Err(Failure::error(format!(
                 "the snapshot arrived damaged: its SHA-256 is {computed}, the one at its end {expected}"
             )));
         }
         Ok(())
     }
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
