@@ -5,7 +5,7 @@
 use std::ffi::OsString;
 use std::process::ExitCode;
 
-use urd_base::{manual, output};
+use urd_cli::{manual, output};
 use urd_config::{Config, LoadedCommand};
 use urd_proxy as proxy;
 use urd_server::serve;

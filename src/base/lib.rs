@@ -4,13 +4,9 @@
 //!   timelines and directory ids
 //! - [`error`], [`status`]: request errors, and their gRPC codes and texts
 //! - [`limits`], [`version`]: limits, and versions with their features
-//! - [`url`], [`values`], [`go`], [`rfc3339`], [`size`]: text as etcd and Go parse and print it
+//! - [`url`], [`go`], [`rfc3339`], [`size`]: text as etcd and Go parse and print it
 //! - [`numbers`]: little-endian numbers and varints
-//! - [`source`], [`credentials`], [`tls`], [`pem`]: client and TLS settings, and the system's CAs
-//! - [`takeover`], [`etcd_release`]: the keys that coordinate a switch between etcd and Urd, and how
-//!   etcd's releases differ
-//! - [`command_line`], [`manual`], [`output`]: cobra-style command lines, manual pages, and output
-//!   to a pipe that may close
+//! - [`etcd_release`]: how etcd's releases differ
 //! - [`files`], [`ownership`]: blocking file operations, and hints for "permission denied"
 //! - [`thread`], [`mutex`], [`queue`], [`waker`], [`signal`], [`race`]: threads and synchronization
 //! - [`durations`], [`traffic`], [`throttle`]: histograms, peer counters and rate-limited warnings
@@ -30,10 +26,7 @@
 //! - Only `thread` and `queue` start threads.
 //! - The relations between limits are checked at compile time.
 
-pub mod command_line;
 pub mod coverage;
-pub mod credentials;
-pub mod diagnosis;
 pub mod durations;
 pub mod error;
 pub mod etcd_release;
@@ -45,12 +38,9 @@ pub mod ids;
 pub mod io_scheduler;
 pub mod limits;
 pub mod link;
-pub mod manual;
 pub mod mutex;
 pub mod numbers;
-pub mod output;
 pub mod ownership;
-pub mod pem;
 pub mod progress;
 pub mod queue;
 pub mod race;
@@ -59,16 +49,11 @@ pub mod rfc3339;
 pub mod scripts;
 pub mod signal;
 pub mod size;
-pub mod source;
 pub mod status;
-pub mod takeover;
 pub mod thread;
 pub mod throttle;
-pub mod tls;
 pub mod traffic;
 pub mod url;
-pub mod url_credentials;
 pub mod usage;
-pub mod values;
 pub mod version;
 pub mod waker;

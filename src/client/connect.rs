@@ -23,8 +23,8 @@ use tokio::runtime;
 use tokio::time::timeout;
 use tonic::transport::{self, Channel, Endpoint, Uri};
 use tower_service::Service;
-use urd_base::source::Timing;
 use urd_base::url::Url;
+use urd_settings::source::Timing;
 
 use crate::tls::{self, MaybeTlsStream};
 

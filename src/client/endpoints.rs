@@ -21,11 +21,11 @@ use prost::Message;
 use rustls::pki_types::ServerName;
 use rustls::{CertificateError, ClientConfig};
 use tonic::{Code, Status, Streaming};
-use urd_base::credentials::ClientCredentials;
 use urd_base::error::Unavailable;
-use urd_base::source::{SourceCluster, Timing};
 use urd_base::url::{Scheme, Url, join_host_port};
 use urd_proto::etcdserverpb as pb;
+use urd_settings::credentials::ClientCredentials;
+use urd_settings::source::{SourceCluster, Timing};
 
 use super::connect::{Connector, Encryption, ServerAddress};
 use crate::call::{self, Metadata, causes, is_broken};

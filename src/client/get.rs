@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use http::StatusCode;
 use tonic::Status;
-use urd_base::diagnosis;
+use urd_documents::diagnosis;
 
 use super::connect::Connector;
 use super::endpoints::{Endpoints, RESPONSE_BYTES_MAX, Target};

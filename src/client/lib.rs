@@ -72,8 +72,8 @@ use self::endpoints::{ClientRole, Endpoints, KEEP_ALIVE, ServerPolicy, TargetLin
 pub use self::endpoints::{EndpointError, StartError, UNREACHABLE};
 use self::failover::Timeout;
 pub use self::raw::Raw;
-pub use urd_base::credentials::ClientCredentials;
-pub use urd_base::source::{SourceCluster, Timing};
+pub use urd_settings::credentials::ClientCredentials;
+pub use urd_settings::source::{SourceCluster, Timing};
 
 /// Timeout of [`Client::unary`].
 pub const CALL_TIMEOUT: Duration = Duration::from_secs(7);

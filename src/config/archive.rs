@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use urd_archive_settings::{BucketAddress, Recipients, RestoreTarget, UtcTime};
 use urd_base::ids::Revision;
-use urd_base::values;
+use urd_settings::values;
 
 use super::failure::ConfigFailure;
 use super::settings::FlagValues;

@@ -6,9 +6,10 @@ use std::num::NonZeroUsize;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use urd_base::limits;
 use urd_base::url::Url;
-use urd_base::{limits, values};
 use urd_runtime::Io;
+use urd_settings::values;
 
 use super::failure::{ConfigFailure, invalid};
 use super::origin::FlagOrigin;

@@ -5,7 +5,7 @@ use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use urd_base::values;
+use urd_settings::values;
 
 /// The costs that bcrypt accepts.
 pub(crate) const BCRYPT_COSTS: RangeInclusive<u32> = 4..=31;

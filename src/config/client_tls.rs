@@ -1,6 +1,6 @@
 //! The TLS flags with which a member connects to another cluster.
 
-use urd_base::tls;
+use urd_settings::tls;
 
 use super::failure::{ConfigFailure, invalid};
 use super::settings::FlagValues;

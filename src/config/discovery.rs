@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use urd_base::credentials::ClientCredentials;
-use urd_base::source::{SourceCluster, Timing};
 use urd_base::url::{Url, has_scheme};
-use urd_base::values;
+use urd_settings::credentials::ClientCredentials;
+use urd_settings::source::{SourceCluster, Timing};
+use urd_settings::values;
 
 use super::client_tls;
 use super::failure::{ConfigFailure, invalid};

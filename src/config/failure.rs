@@ -7,7 +7,8 @@ use std::io;
 use std::path::PathBuf;
 
 use thiserror::Error;
-use urd_base::{ownership, url_credentials};
+use urd_base::ownership;
+use urd_settings::url_credentials;
 
 use super::names;
 use super::origin::FlagOrigin;

@@ -12,7 +12,7 @@ use std::io;
 use std::path::Path;
 
 use urd_base::files::decode_text;
-use urd_base::values::{self, hints};
+use urd_settings::values::{self, hints};
 
 use super::failure::{ConfigFailure, did_you_mean};
 use super::flag::{Flag, FlagKind};

@@ -1,6 +1,6 @@
 //! Type and meaning of a flag. All flags are in `table`.
 
-use urd_base::values;
+use urd_settings::values;
 
 use super::gates;
 use crate::log::Level;

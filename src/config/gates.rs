@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use urd_base::values;
+use urd_settings::values;
 
 use self::GateEffect::{Fixed, Used};
 

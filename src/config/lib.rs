@@ -64,8 +64,8 @@ use std::time::Duration;
 
 use urd_base::identity::{self, InitialMember, MemberIdentity};
 use urd_base::ids::MemberId;
-use urd_base::source::SourceCluster;
 use urd_base::url::{Url, texts};
+use urd_settings::source::SourceCluster;
 
 pub use self::command::command;
 pub use self::discovery::Discovery;

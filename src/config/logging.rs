@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use serde_json::Value;
-use urd_base::values;
+use urd_settings::values;
 
 use super::failure::{ConfigFailure, invalid};
 use super::settings::FlagValues;

@@ -1,6 +1,6 @@
 //! The flags with which a member logs in at a cluster.
 
-use urd_base::credentials::ClientCredentials;
+use urd_settings::credentials::ClientCredentials;
 
 use super::failure::{ConfigFailure, invalid};
 use super::names;

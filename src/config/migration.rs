@@ -1,8 +1,8 @@
 //! The flags of a migration from a running etcd.
 
-use urd_base::source::SourceCluster;
 use urd_base::url::Url;
-use urd_base::values;
+use urd_settings::source::SourceCluster;
+use urd_settings::values;
 
 use super::failure::{ConfigFailure, invalid};
 use super::settings::FlagValues;
@@ -59,8 +59,8 @@ pub(super) fn build(
 mod tests {
     use std::path::PathBuf;
 
-    use urd_base::credentials::ClientCredentials;
-    use urd_base::source::SourceCluster;
+    use urd_settings::credentials::ClientCredentials;
+    use urd_settings::source::SourceCluster;
 
     use crate::{Config, LoadedCommand};
 

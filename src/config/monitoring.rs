@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use urd_base::values;
+use urd_settings::values;
 
 use super::failure::ConfigFailure;
 use super::settings::FlagValues;

@@ -4,7 +4,7 @@
 use std::path::{self, Path};
 use std::{fs, io};
 
-use urd_base::values;
+use urd_settings::values;
 
 use super::failure::{ConfigFailure, invalid};
 use super::flag::{Flag, HelpSection, Support};

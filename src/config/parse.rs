@@ -9,7 +9,7 @@
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 
-use urd_base::values;
+use urd_settings::values;
 
 use super::failure::{ConfigFailure, did_you_mean, invalid};
 use super::flag::{Flag, FlagKind};

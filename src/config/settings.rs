@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::path::PathBuf;
 
-use urd_base::url_credentials;
+use urd_settings::url_credentials;
 
 use super::failure::{ConfigFailure, invalid};
 use super::flag::{Flag, FlagKind, Support};

@@ -5,9 +5,9 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use urd_base::credentials::ClientCredentials;
 use urd_base::etcd_release::EtcdRelease;
-use urd_base::values;
+use urd_settings::credentials::ClientCredentials;
+use urd_settings::values;
 
 use super::failure::ConfigFailure;
 use super::flag::Flag;
@@ -45,7 +45,7 @@ pub struct Takeover {
     /// `None` means never.
     pub after: Option<Duration>,
     /// For the carrier's connections to the cluster's client URLs.
-    pub tls: urd_base::tls::Settings,
+    pub tls: urd_settings::tls::Settings,
     pub login: ClientCredentials,
 }
 

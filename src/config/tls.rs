@@ -2,8 +2,8 @@
 
 use std::net::IpAddr;
 
-use urd_base::tls::{self, CipherSuite, TlsVersion};
-use urd_base::values;
+use urd_settings::tls::{self, CipherSuite, TlsVersion};
+use urd_settings::values;
 
 use super::failure::{ConfigFailure, invalid};
 use super::origin::FlagOrigin;

@@ -1,6 +1,6 @@
 //! The flags for traces.
 
-use urd_base::values;
+use urd_settings::values;
 
 use super::failure::ConfigFailure;
 use super::settings::FlagValues;

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use urd_base::values;
+use urd_settings::values;
 
 use super::failure::ConfigFailure;
 use super::settings::FlagValues;

@@ -1,7 +1,7 @@
 //! Refuses flags that promise to protect data, but cannot work with the rest of the configuration.
 
-use urd_base::source::SourceCluster;
 use urd_base::url::Url;
+use urd_settings::source::SourceCluster;
 
 use super::failure::{ConfigFailure, invalid};
 use super::settings::FlagValues;

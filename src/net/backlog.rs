@@ -5,8 +5,8 @@
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::net::{RecvFlags, recv};
-use urd_base::diagnosis::{ALPN_HINT, PATH};
 use urd_client::tls::HANDSHAKE_RECORD;
+use urd_documents::diagnosis::{ALPN_HINT, PATH};
 use urd_runtime::AcceptedTcpStream;
 
 use super::listener::{Bound, ListenerOptions};

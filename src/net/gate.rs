@@ -89,7 +89,7 @@ fn requests_probe_or_console(protocol: Protocol, bytes: &[u8]) -> bool {
 fn is_probe_or_console(target: &[u8]) -> bool {
     match target.strip_prefix(b"/health?") {
         Some(query) => query.split(|byte| *byte == b'&').any(|it| it == b"serializable=true"),
-        None => ["/livez", "/console", urd_base::diagnosis::PATH]
+        None => ["/livez", "/console", urd_documents::diagnosis::PATH]
             .iter()
             .any(|path| target.starts_with(path.as_bytes())),
     }

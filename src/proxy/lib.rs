@@ -26,9 +26,9 @@ use std::fmt;
 use std::process::ExitCode;
 
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
-use urd_base::command_line::{accept_go_flags, commands_first};
-use urd_base::url_credentials;
+use urd_cli::command_line::{accept_go_flags, commands_first};
 use urd_config::Config;
+use urd_settings::url_credentials;
 use urd_system::logging;
 
 use self::options::{GatewayOptions, GrpcOptions};
@@ -121,6 +121,6 @@ pub fn run(arguments: &[OsString]) -> ExitCode {
 }
 
 fn report_failure(error: &dyn fmt::Display) -> ExitCode {
-    urd_base::output::complain(format_args!("urd: {error}"));
+    urd_cli::output::complain(format_args!("urd: {error}"));
     ExitCode::FAILURE
 }

@@ -6,8 +6,6 @@ use std::time::Duration;
 
 use clap::{ArgAction, Args};
 use urd_base::url::{Url, has_scheme, join_host_port};
-use urd_base::url_credentials;
-use urd_base::values;
 use urd_client::dns;
 use urd_client::tls::{self, CertificateNames, CipherSuite, TlsVersion};
 use urd_client::{SourceCluster, connect};
@@ -15,6 +13,8 @@ use urd_net as net;
 use urd_rpc::Scope;
 use urd_rpc::cors::Origins;
 use urd_rpc::fair::MemoryBudget;
+use urd_settings::url_credentials;
+use urd_settings::values;
 use urd_system::memory_limit;
 
 use super::addresses::{advertised_address, listen_address};

@@ -16,7 +16,7 @@ mod plan;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use urd_base::command_line;
+use urd_cli::command_line;
 use urd_config::{ClusterState, Config, MEMBER, engine_dir, log_dir, snap_dir, state_dir};
 use urd_member::repair::marker::Marker;
 

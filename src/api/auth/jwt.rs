@@ -22,9 +22,9 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
 use serde_json::{Value, json};
 use thiserror::Error;
-use urd_base::pem;
 use urd_client::tls::certificate_public_key;
 use urd_config::auth::{Algorithm, JwtOptions};
+use urd_settings::pem;
 
 /// Signed and verified at startup, to detect keys that are not a pair.
 const KEY_PAIR_PROBE: &[u8] = b"urd";

@@ -1,8 +1,8 @@
 //! Findings about the quorum, the members and the links between them.
 
-use urd_base::diagnosis::{Check, Finding};
 use urd_base::ids::MemberId;
 use urd_base::link::{LinkCause, LinkFailure};
+use urd_documents::diagnosis::{Check, Finding};
 use urd_proto::etcdserverpb::Member;
 use urd_store::members::has_run;
 

@@ -1,7 +1,7 @@
 //! Findings about what clients experience: elections, latency, failed calls and connections.
 
-use urd_base::diagnosis::{Check, Finding};
 use urd_base::ids::MemberId;
+use urd_documents::diagnosis::{Check, Finding};
 
 use super::facts::Facts;
 use crate::member_report::ConnectionsReport;

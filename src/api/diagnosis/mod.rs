@@ -12,8 +12,8 @@ mod storage;
 #[cfg(test)]
 mod tests;
 
-use urd_base::diagnosis::{Check, DiagnosedMember, Diagnosis, Finding, Step};
 use urd_base::ids::MemberId;
+use urd_documents::diagnosis::{Check, DiagnosedMember, Diagnosis, Finding, Step};
 use urd_proto::etcdserverpb::AlarmType;
 use urd_store::View;
 

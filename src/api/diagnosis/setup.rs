@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use urd_base::diagnosis::{Check, Finding};
 use urd_base::ids::MemberId;
+use urd_documents::diagnosis::{Check, Finding};
 
 use super::facts::{DAY_SECONDS, Facts, SAVE_SNAPSHOT, in_words, seconds_since, uptime_seconds};
 use crate::member_report::{CLOCK_OFFSET_MAX, MemberReport};

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use urd_base::diagnosis::{Check, Finding};
+use urd_documents::diagnosis::{Check, Finding};
 
 use super::facts::{Facts, in_words, seconds_since, uptime_seconds};
 use crate::member_report::MemberReport;

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use urd_base::diagnosis::{Check, Finding};
 use urd_base::ids::{MemberId, Revision};
 use urd_base::size::show_size;
+use urd_documents::diagnosis::{Check, Finding};
 use urd_proto::etcdserverpb::AlarmType;
 
 use super::facts::{DAY_SECONDS, Facts, SAVE_SNAPSHOT, in_words, seconds_since, uptime_seconds};

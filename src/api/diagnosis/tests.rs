@@ -1,8 +1,8 @@
 //! Findings that take days or an unusual load to stage. The `doctor` cases stage the others.
 
-use urd_base::diagnosis::Severity;
 use urd_base::ids::{MemberId, Revision};
 use urd_base::link::{LinkCause, LinkFailure};
+use urd_documents::diagnosis::Severity;
 use urd_member::serving::ServingState;
 use urd_proto::etcdserverpb::{AlarmMember, AlarmType, Member};
 use urd_store::usage::HistorySize;

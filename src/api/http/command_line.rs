@@ -1,6 +1,6 @@
 //! The command line of this process without passwords, for pages that need no authentication.
 
-use urd_base::url_credentials;
+use urd_settings::url_credentials;
 
 const HIDDEN: &str = "***";
 const SECRET_ENDINGS: [&str; 6] = [

@@ -35,7 +35,7 @@ pub async fn serve<N: ApiNode>(
     client: &Rc<ClientInfo>,
     request: Request<Bytes>,
 ) -> Response<Body> {
-    if request.uri().path() == urd_base::diagnosis::PATH && scope != Scope::Peers {
+    if request.uri().path() == urd_documents::diagnosis::PATH && scope != Scope::Peers {
         return closing(&request, diagnosis::serve(node, scope, client, &request).await)
             .map(Body::Whole);
     }

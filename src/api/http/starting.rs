@@ -6,8 +6,8 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use http::{Request, Response, StatusCode};
-use urd_base::diagnosis::{self, Diagnosis};
 use urd_base::error::Unavailable;
+use urd_documents::diagnosis::{self, Diagnosis};
 use urd_rpc::body::Body;
 use urd_rpc::call::{Call, ClientInfo};
 use urd_rpc::responses::{TEXT, json, not_found, text, with_type};

@@ -7,7 +7,7 @@ use http::{Method, Request, Response, StatusCode, header};
 use prost::Message;
 use urd_base::error::Rejected;
 use urd_base::ids::MemberId;
-use urd_base::{url, url_credentials};
+use urd_base::url;
 use urd_proto::etcdserverpb::{
     Member, MemberAddResponse, MemberRemoveRequest, MemberUpdateRequest,
 };
@@ -16,6 +16,7 @@ use urd_rpc::encoded::Encoded;
 use urd_rpc::reply::response_to;
 use urd_rpc::responses;
 use urd_rpc::status::{REQUEST_TOO_LARGE, Status};
+use urd_settings::url_credentials;
 use urd_store::command::{Command, CommandKind};
 
 use super::auth::access;

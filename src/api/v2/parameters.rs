@@ -5,7 +5,7 @@ use std::fmt::Display;
 
 use bytes::Bytes;
 use http::{Method, Request};
-use urd_base::values;
+use urd_settings::values;
 use urd_store::v2::{V2Error, V2ErrorCode};
 
 use super::form::Form;

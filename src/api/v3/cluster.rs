@@ -101,7 +101,7 @@ fn checked_update(
 }
 
 fn checked_urls(peer_urls: &[String]) -> Result<Vec<String>, Status> {
-    if peer_urls.iter().any(|url| urd_base::url_credentials::are_in(url)) {
+    if peer_urls.iter().any(|url| urd_settings::url_credentials::are_in(url)) {
         return Err(Rejected::MemberBadUrls.into());
     }
     url::peer_urls(peer_urls).map_err(|_| Rejected::MemberBadUrls.into())

@@ -2,7 +2,7 @@
 
 use rustls::crypto::{CryptoProvider, aws_lc_rs};
 use rustls::{ProtocolVersion, SupportedProtocolVersion};
-use urd_base::tls::{CipherSuite, TlsVersion};
+use urd_settings::tls::{CipherSuite, TlsVersion};
 
 use super::server_name::CIPHER_SUITES;
 

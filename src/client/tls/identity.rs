@@ -13,7 +13,7 @@ use rustls::pki_types::ServerName;
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 use rustls::{ClientConfig, ServerConfig, SignatureScheme};
-use urd_base::tls::Settings;
+use urd_settings::tls::Settings;
 
 use super::certificate::Certificate;
 use super::ciphers::{self, crypto_provider};

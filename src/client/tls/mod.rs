@@ -51,5 +51,5 @@ pub use self::stream::{Encrypted, MaybeTlsStream};
 pub use self::verifier::check_client;
 pub use self::watch::{CertificateExpiry, expiries, watch};
 pub use self::web::web_tls_config;
-pub use urd_base::tls::{CipherSuite, TlsVersion};
-pub use urd_base::tls::{ServerDomain, Settings};
+pub use urd_settings::tls::{CipherSuite, TlsVersion};
+pub use urd_settings::tls::{ServerDomain, Settings};

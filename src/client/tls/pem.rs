@@ -13,7 +13,7 @@ use rustls::crypto::aws_lc_rs::sign::any_supported_type;
 use rustls::pki_types::PrivateKeyDer;
 use rustls::sign::SigningKey;
 use urd_base::files::decode_text;
-use urd_base::pem::{CERTIFICATE, PemBlock, PemFile};
+use urd_settings::pem::{CERTIFICATE, PemBlock, PemFile};
 
 use super::certificate::Certificate;
 use super::der::SEQUENCE as DER_SEQUENCE;
@@ -158,6 +158,6 @@ fn missing_block_error(file: &PemFile<'_>, expected: &'static str) -> TlsFileCau
 /// The system's trusted CAs, without those that cannot be parsed. There may be none. Does blocking
 /// I/O.
 pub(super) fn system_authorities() -> Vec<Certificate> {
-    let found = urd_base::pem::system_authorities();
+    let found = urd_settings::pem::system_authorities();
     found.iter().filter_map(|der| Certificate::parse(der).ok()).collect()
 }

@@ -12,7 +12,7 @@ use rustls::{
     CertificateError, DigitallySignedStruct, DistinguishedName, Error, PeerMisbehaved,
     SignatureScheme,
 };
-use urd_base::tls::TlsVersion;
+use urd_settings::tls::TlsVersion;
 
 use super::certificate::{Certificate, CertificateViolation};
 use super::extensions::Purpose;

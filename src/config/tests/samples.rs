@@ -3,7 +3,7 @@
 use std::fmt::Write;
 use std::time::Duration;
 
-use urd_base::tls::CipherSuite;
+use urd_settings::tls::CipherSuite;
 
 use super::{file, run};
 use crate::log::Level;

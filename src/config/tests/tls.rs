@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use urd_base::tls::TlsVersion;
+use urd_settings::tls::TlsVersion;
 
 use super::{check_refusals, failure, first_start, load, run};
 use crate::tests::file;
@@ -174,7 +174,7 @@ fn tls_versions_and_cipher_suites_must_match() {
 #[test]
 fn without_a_supported_cipher_suite_only_tls_1_3_is_used() {
     let (config, warnings) = run("--cipher-suites TLS_RSA_WITH_AES_128_CBC_SHA", &[]);
-    assert_eq!(config.tls.peer.min_version, urd_base::tls::TlsVersion::Tls13);
+    assert_eq!(config.tls.peer.min_version, urd_settings::tls::TlsVersion::Tls13);
     assert!(warnings.iter().any(|it| it.contains("only TLS 1.3")), "{warnings:?}");
 }
 

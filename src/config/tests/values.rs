@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use urd_base::url::{Scheme, Url};
-use urd_base::values::{
+use urd_settings::values::{
     boolean, bytes, cpus, duration, duration_with_days, integer, list, milliseconds, nanoseconds,
     unsigned, urls,
 };

@@ -13,11 +13,11 @@ use urd_api::member_report::{
     ConnectionsReport, HealthReport, LinkReport, MemberReport, ReportRequest, Reported,
     UpkeepReport, operation_message,
 };
-use urd_base::diagnosis;
 use urd_base::ids::MemberId;
 use urd_base::link::LinkFailure;
 use urd_base::traffic::PeerTraffic;
 use urd_client::tls;
+use urd_documents::diagnosis;
 use urd_member::peer_request::PeerRequestKind;
 use urd_monitoring::metrics::open_descriptors;
 use urd_peer::PeerTransport;

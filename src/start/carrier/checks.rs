@@ -3,8 +3,8 @@
 
 use urd_base::etcd_release::EtcdRelease;
 use urd_base::identity::MemberIdentity;
-use urd_base::takeover::TakeoverCheck;
 use urd_config::Config;
+use urd_documents::takeover::TakeoverCheck;
 use urd_proto::etcdserverpb::Member;
 use urd_store::View;
 use urd_system::memory_limit;

@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 use urd_base::etcd_release::EtcdRelease;
 use urd_base::identity::MemberIdentity;
 use urd_base::ids::{ClusterId, MemberId};
-use urd_base::takeover::{SwitchOrder, TakeoverCheck, TakeoverReport};
 use urd_config::Config;
+use urd_documents::takeover::{SwitchOrder, TakeoverCheck, TakeoverReport};
 use urd_formats::etcd::restore;
 use urd_formats::etcd::wal::message::Owner;
 

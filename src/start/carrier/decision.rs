@@ -16,8 +16,8 @@
 use std::time::Duration;
 
 use urd_base::random::SplitMix64;
-use urd_base::takeover::MemberProgram::{self, Etcd, Urd};
-use urd_base::takeover::{SwitchOrder, TakeoverReport};
+use urd_documents::takeover::MemberProgram::{self, Etcd, Urd};
+use urd_documents::takeover::{SwitchOrder, TakeoverReport};
 
 /// A prepared member waits this long for the others. A member that has just died keeps its report
 /// for about as long.

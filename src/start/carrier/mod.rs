@@ -8,7 +8,7 @@
 //!    (`with_etcd`).
 //! 2. An `agent`, which is a client of the cluster, publishes the member's `checks`, and observes
 //!    the others.
-//! 3. After an [order](urd_base::takeover), each
+//! 3. After an [order](urd_documents::takeover), each
 //!    member reports that it is prepared. Once all have that can, and they are
 //!    a majority, each kills its etcd and starts Urd in the same process. The way back is alike
 //!    (`with_urd`).
@@ -38,8 +38,8 @@ use std::env;
 use std::os::unix::process::CommandExt;
 use std::process::ExitCode;
 
-use urd_base::takeover::MemberProgram;
 use urd_config::Config;
+use urd_documents::takeover::MemberProgram;
 use urd_system::stop::Stop;
 use urd_system::{SystemError, process};
 

@@ -1,9 +1,9 @@
 //! Reaches the carrier's own member where it listens. Its advertised URLs need not lead back to
 //! it, for example behind a NAT.
 
-use urd_base::tls::{self, ServerDomain};
 use urd_base::url::Url;
 use urd_config::{ListenAddress, ListenUrl};
+use urd_settings::tls::{self, ServerDomain};
 
 /// The URL at which a process on this host connects to a listener.
 pub(super) fn local_url(listener: &ListenUrl) -> Option<Url> {

@@ -1,9 +1,9 @@
 //! Finds out at their peer URLs which program the members run. That needs no login and no leader.
 
-use urd_base::takeover::MemberProgram::{self, Etcd, Urd};
-use urd_base::tls;
 use urd_base::url::Url;
 use urd_config::Config;
+use urd_documents::takeover::MemberProgram::{self, Etcd, Urd};
+use urd_settings::tls;
 
 use super::own_address::{expecting_name_of, local_url};
 use crate::discovery::etcd::ask_versions;

@@ -6,12 +6,12 @@ use futures_lite::future::block_on;
 use tonic::{Code, Status};
 use urd_base::identity::MemberIdentity;
 use urd_base::ids::{LeaseId, MemberId, Revision, Term};
-use urd_base::takeover::{SwitchOrder, TakeoverKeys, TakeoverReport};
-use urd_base::tls;
 use urd_base::url::Url;
 use urd_client::{Client, SourceCluster};
 use urd_config::Config;
+use urd_documents::takeover::{SwitchOrder, TakeoverKeys, TakeoverReport};
 use urd_proto::etcdserverpb as pb;
+use urd_settings::tls;
 
 use super::own_address::{expecting_name_of, local_url};
 

@@ -7,8 +7,8 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use urd_base::mutex::Mutex;
-use urd_base::takeover::{MemberProgram, TakeoverCheck, TakeoverReport};
 use urd_config::Config;
+use urd_documents::takeover::{MemberProgram, TakeoverCheck, TakeoverReport};
 use urd_system::stop::{POLL_INTERVAL, Stop};
 
 use super::agent::{Agent, SWITCH_DELAY, delayed_warnings, pause_after};

@@ -7,8 +7,8 @@ use std::time::Instant;
 use urd_api::shard::Publication;
 use urd_base::identity::MemberIdentity;
 use urd_base::ids::Term;
-use urd_base::takeover::{MemberProgram, SwitchOrder, TakeoverCheck, TakeoverReport};
 use urd_config::Config;
+use urd_documents::takeover::{MemberProgram, SwitchOrder, TakeoverCheck, TakeoverReport};
 use urd_store::View;
 use urd_system::stop::{POLL_INTERVAL, Stop};
 

@@ -5,9 +5,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_lite::future::block_on;
 use serde::Deserialize;
-use urd_base::tls;
 use urd_base::url::Url;
 use urd_client::{Client, SourceCluster, Timing};
+use urd_settings::tls;
 
 /// Timeout of asking peers whether they run etcd. Short, since a new cluster's first start may
 /// spend it on peers that are not up.

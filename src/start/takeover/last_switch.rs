@@ -8,8 +8,8 @@ use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 use urd_base::ids::Revision;
-use urd_base::takeover::MemberProgram;
 use urd_config::MEMBER;
+use urd_documents::takeover::MemberProgram;
 
 use crate::data_dir::{DataDirError, replace};
 

@@ -9,9 +9,9 @@ use std::time::Duration;
 
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Command, FromArgMatches, Parser};
-use urd_base::manual::ManualCommand;
-pub use urd_base::values::duration;
-use urd_base::values::unsigned;
+use urd_cli::manual::ManualCommand;
+pub use urd_settings::values::duration;
+use urd_settings::values::unsigned;
 
 /// Parses the command line, or prints the error or the help and exits. Adds the subcommands of
 /// [`ManualCommand`] to a binary that has subcommands. If the user chooses one of them, runs it and

@@ -3,8 +3,8 @@
 use std::io::{self, BufRead, IsTerminal, Write};
 
 use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
-pub use urd_base::credentials::{ClientCredentials, Secret};
 use urd_base::files::decode_text;
+pub use urd_settings::credentials::{ClientCredentials, Secret};
 
 /// Prints `question` on standard error and reads a line from standard input. A terminal does not
 /// show the typed text.

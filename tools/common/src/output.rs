@@ -3,7 +3,7 @@
 //!
 //! `#[macro_use] extern crate urd_tools;` puts them in the place of `std`'s for a whole program.
 
-pub use urd_base::output::{UntilClosed, complain, is_closed, print};
+pub use urd_cli::output::{UntilClosed, complain, is_closed, print};
 
 /// Like `std`'s macro, but drops the text if the reader has closed the pipe.
 #[macro_export]

@@ -5,7 +5,7 @@ use std::io;
 use std::process::ExitCode;
 
 use urd_base::error::Rejected;
-use urd_base::url_credentials;
+use urd_settings::url_credentials;
 
 /// An error that ends the program.
 #[derive(Debug)]

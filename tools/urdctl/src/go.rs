@@ -86,7 +86,7 @@ fn strconv_error_text(function: &str, text: &str, kind: &std::num::IntErrorKind)
 /// Parses a flag's value as an integer: decimal, or with one of Go's prefixes `0x`, `0o`, `0b` and
 /// `0`.
 pub(crate) fn flag_number(text: &str) -> Result<i64, String> {
-    urd_base::values::integer(text).map_err(|reason| {
+    urd_settings::values::integer(text).map_err(|reason| {
         let reason = reason.replace("parse error", "invalid syntax");
         format!("strconv.ParseInt: parsing {}: {reason}", quote(text.as_bytes()))
     })
@@ -94,7 +94,7 @@ pub(crate) fn flag_number(text: &str) -> Result<i64, String> {
 
 pub(crate) fn flag_bool(text: &str) -> Result<bool, String> {
     let error_text = |_| format!("{} is neither true nor false", quote(text.as_bytes()));
-    urd_base::values::boolean(text).map_err(error_text)
+    urd_settings::values::boolean(text).map_err(error_text)
 }
 
 /// Quotes `text` as a JSON string, with the escapes of Go's encoder.

@@ -43,7 +43,7 @@ fn main() -> ExitCode {
     // `manual` is not a clap command, since that would make `urdctl ma`, short for `make-mirror`,
     // ambiguous.
     if words.first().is_some_and(|command| command == "manual") {
-        return urd_base::manual::run(v3::command(), words);
+        return urd_cli::manual::run(v3::command(), words);
     }
     let result = which_api(arguments).and_then(|(api, arguments)| match api {
         Api::V2 => v2::run(arguments),

@@ -6,7 +6,7 @@ use std::ffi::OsString;
 use clap::error::ErrorKind;
 use clap::parser::ValueSource;
 use clap::{Arg, ArgMatches, Args, Command, Parser};
-pub(crate) use urd_base::command_line::accept_go_flags;
+pub(crate) use urd_cli::command_line::accept_go_flags;
 
 use crate::failure::Failure;
 use crate::go;

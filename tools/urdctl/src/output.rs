@@ -2,7 +2,7 @@
 
 use std::io::{self, Write};
 
-use urd_base::output;
+use urd_cli::output;
 
 use crate::failure::Failure;
 

@@ -4,8 +4,8 @@
 use std::io::{self, Write};
 use std::process::ExitCode;
 
-use urd_base::command_line::is_invoked_as;
 use urd_base::error::Rejected;
+use urd_cli::command_line::is_invoked_as;
 use urd_member::raft::Fatal;
 use urd_start::data_dir::DataDirError;
 use urd_store::storage;
@@ -73,7 +73,7 @@ impl From<io::Error> for Failure {
     /// Converts an error of writing to standard output. Other I/O errors need a context, such as a
     /// path.
     fn from(error: io::Error) -> Failure {
-        if urd_base::output::is_closed(&error) {
+        if urd_cli::output::is_closed(&error) {
             return Failure::Closed;
         }
         Failure::Unusable(format!("cannot write the result: {error}"))

@@ -44,10 +44,10 @@ use clap::error::ErrorKind;
 use clap::{CommandFactory, Parser, Subcommand};
 use failure::{Failure, complain, is_etcdutl};
 use output::Format;
-use urd_base::command_line::{accept_go_flags, commands_first};
-use urd_base::output::UntilClosed;
-use urd_base::url_credentials;
 use urd_base::version::ETCD_VERSION;
+use urd_cli::command_line::{accept_go_flags, commands_first};
+use urd_cli::output::UntilClosed;
+use urd_settings::url_credentials;
 use urd_tools::flags;
 
 /// The default of `--timeout` in etcdutl.

@@ -65,7 +65,7 @@ pub(crate) struct RestoreArgs {
     #[arg(long)]
     mark_compacted: bool,
     /// Ignored; long values are always compressed
-    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true", value_parser = urd_base::values::boolean)]
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true", value_parser = urd_settings::values::boolean)]
     compress_values: Option<bool>,
     /// Ignored; accepted for compatibility with etcdutl
     #[arg(long, value_name = "BYTES")]

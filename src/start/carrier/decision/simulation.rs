@@ -1,7 +1,7 @@
 //! Runs the deciders of a cluster against a model of its store, with kills, partitions, late members,
 //! restores, and applications that delete or roll back keys.
 
-use urd_base::takeover::TakeoverCheck;
+use urd_documents::takeover::TakeoverCheck;
 
 use super::*;
 

@@ -6,7 +6,7 @@ use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use urd_base::url_credentials;
+use urd_settings::url_credentials;
 
 use super::dial::Dial;
 use super::login::SharedLogin;

@@ -28,7 +28,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::Mutex;
 
-use urd_base::diagnosis::Check;
+use urd_documents::diagnosis::Check;
 
 use super::harness::{Program, directory_on_disk, etcdctl_path, ignore};
 

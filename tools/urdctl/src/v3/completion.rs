@@ -2,7 +2,7 @@
 
 use clap::{Args, Command};
 use clap_complete::Shell;
-use urd_base::command_line::is_invoked_as;
+use urd_cli::command_line::is_invoked_as;
 
 use crate::failure::Failure;
 use crate::output::print;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use clap::Args;
-use urd_base::command_line::is_invoked_as;
+use urd_cli::command_line::is_invoked_as;
 use urd_proto::etcdserverpb as pb;
 use urd_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use urd_proto::keys::prefix_end;

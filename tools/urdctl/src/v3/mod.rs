@@ -58,9 +58,9 @@ use std::ffi::OsString;
 
 use clap::{Args, Command, CommandFactory, FromArgMatches, Parser, Subcommand};
 use global::Global;
-use urd_base::command_line::{commands_first, is_invoked_as};
 use urd_base::error::Rejected;
 use urd_base::version::ETCD_VERSION;
+use urd_cli::command_line::{commands_first, is_invoked_as};
 
 use crate::failure::Failure;
 use crate::options;

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use std::process;
 
 use clap::{Arg, ArgAction, Command};
-use urd_base::command_line::{commands_first, is_invoked_as, takes_next_word};
+use urd_cli::command_line::{commands_first, is_invoked_as, takes_next_word};
 
 use crate::failure::Failure;
 

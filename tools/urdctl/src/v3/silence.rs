@@ -3,10 +3,10 @@
 
 use std::time::Duration;
 
-use urd_base::diagnosis::{self, Check, Diagnosis};
 use urd_client::connect::Connector;
 use urd_client::get::send_once;
 use urd_client::http1::HttpRequest;
+use urd_documents::diagnosis::{self, Check, Diagnosis};
 
 /// The user has already waited for one timeout.
 pub(super) const TIMEOUT: Duration = Duration::from_millis(750);

@@ -12,8 +12,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Subcommand;
-use urd_base::command_line::is_invoked_as;
 use urd_base::progress::{OperationPhase, Tracker};
+use urd_cli::command_line::is_invoked_as;
 use urd_tools::progress::ProgressLine;
 
 use self::file::SnapshotFileWriter;

@@ -6,7 +6,9 @@ use std::time::{Duration, Instant};
 
 use clap::Subcommand;
 use urd_base::ids::{ClusterId, MemberId};
-use urd_base::takeover::{MemberProgram, SwitchOrder, TakeoverCheck, TakeoverKeys, TakeoverReport};
+use urd_documents::takeover::{
+    MemberProgram, SwitchOrder, TakeoverCheck, TakeoverKeys, TakeoverReport,
+};
 use urd_proto::etcdserverpb as pb;
 use urd_tools::columns::printable;
 

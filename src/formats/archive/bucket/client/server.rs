@@ -7,11 +7,11 @@ use bytes::Bytes;
 use chrono::{DateTime, NaiveDateTime, Utc};
 use http::{StatusCode, Uri};
 use urd_archive_settings::Variables;
-use urd_base::pem;
 use urd_client::http1::{
     HttpAgent, HttpAnswer, HttpCause, HttpLimits, HttpRequest, Route, Timeouts,
 };
 use urd_client::tls::web_tls_config;
+use urd_settings::pem;
 
 use super::retry::{FailedAttempt, RETRY_TIME};
 use super::xml::{self, ErrorDetails, ErrorRoot, Text, WrappedError};

@@ -7,9 +7,9 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use futures_util::future::join_all;
 use serde::Deserialize;
 use serde_json::Value;
-use urd_base::diagnosis::{self, Check, Diagnosis, Finding};
 use urd_client::get::send_once;
 use urd_client::http1::HttpRequest;
+use urd_documents::diagnosis::{self, Check, Diagnosis, Finding};
 use urd_tools::login::ClientCredentials;
 use urd_tools::tls::first_cause;
 

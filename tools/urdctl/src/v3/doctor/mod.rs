@@ -13,7 +13,7 @@ use std::path::PathBuf;
 use clap::Args;
 use clap::builder::PossibleValuesParser;
 use serde_json::json;
-use urd_base::diagnosis::Check;
+use urd_documents::diagnosis::Check;
 
 use self::ask::Inquiry;
 use self::reconcile::Answer;

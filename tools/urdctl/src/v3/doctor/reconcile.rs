@@ -1,8 +1,8 @@
 //! Corrects one member's diagnosis with what the other endpoints have answered.
 
 use serde_json::Value;
-use urd_base::diagnosis::{Check, DiagnosedMember, Diagnosis, Finding};
 use urd_base::link::LinkCause;
+use urd_documents::diagnosis::{Check, DiagnosedMember, Diagnosis, Finding};
 
 #[derive(Clone, Default)]
 pub(super) struct Answer {

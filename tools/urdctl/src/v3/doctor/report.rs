@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use serde::Serialize;
-use urd_base::diagnosis::{Diagnosis, Severity};
+use urd_documents::diagnosis::{Diagnosis, Severity};
 
 use crate::options;
 use crate::v3::global::Global;

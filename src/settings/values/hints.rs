@@ -4,7 +4,7 @@
 //! guesses.
 
 use super::decimal::{multiply_decimal, sum_with_units};
-use crate::url::Url;
+use urd_base::url::Url;
 
 const SECOND: i64 = 1_000_000_000;
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use crate::credentials::ClientCredentials;
 use crate::tls;
-use crate::url::Url;
+use urd_base::url::Url;
 
 /// A running cluster of etcd or Urd, and how to connect to it.
 #[derive(Clone, Debug, PartialEq, Eq)]

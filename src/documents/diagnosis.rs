@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::link::LinkCause;
+use urd_base::link::LinkCause;
 
 pub const PATH: &str = "/diagnosis";
 /// A client offers this ALPN protocol besides HTTP/1.1 if it will request [`PATH`]. It is never

@@ -1,7 +1,7 @@
 //! Finds a user or a password in a URL. Urd never sends them, but it logs and publishes URLs, so
 //! every setting refuses them.
 //!
-//! This works on raw text instead of a parsed [`Url`](crate::url::Url), for two reasons. A password
+//! This works on raw text instead of a parsed [`Url`](urd_base::url::Url), for two reasons. A password
 //! with `/`, `,` or `#` makes its URL invalid, and the parser's error would quote it. And member
 //! URLs that etcd has stored must remain readable.
 

@@ -9,7 +9,7 @@ pub mod hints;
 use std::time::Duration;
 
 use self::decimal::{multiply_decimal, sum_with_units};
-use crate::url::Url;
+use urd_base::url::Url;
 
 /// The error of Go's flag package for an invalid number, duration or boolean.
 const PARSE_ERROR: &str = "parse error";
