@@ -14,25 +14,25 @@ use urd_store::migration::MigratedLease;
 const ENDED_TTL: i64 = 1;
 
 /// The copy of a lease, with its whole TTL left. `granted_ttl` is 0 if the source lacks the lease.
-pub(crate) fn copied(id: LeaseId, granted_ttl: i64) -> MigratedLease {
+pub fn copied(id: LeaseId, granted_ttl: i64) -> MigratedLease {
     let ttl = granted_ttl.max(ENDED_TTL);
     // Both values of `remaining` mean the whole TTL. The first one tells the lease from a
     // placeholder.
     MigratedLease { id: id.0, ttl, remaining: if ttl == LEASE_TTL_MAX { ttl } else { 0 } }
 }
 
-pub(crate) fn is_placeholder(lease: &Lease) -> bool {
+pub fn is_placeholder(lease: &Lease) -> bool {
     lease.ttl == LEASE_TTL_MAX && lease.remaining == 0
 }
 
 /// Whether the source may have another TTL. A lease may have seemed ended only because the member
 /// that was asked lagged.
-pub(crate) fn is_uncertain(lease: &Lease) -> bool {
+pub fn is_uncertain(lease: &Lease) -> bool {
     is_placeholder(lease) || lease.ttl == ENDED_TTL
 }
 
 /// The update that the `local` copy of a lease needs, if any.
-pub(crate) fn update(id: LeaseId, local: Option<Lease>, granted_ttl: i64) -> Option<MigratedLease> {
+pub fn update(id: LeaseId, local: Option<Lease>, granted_ttl: i64) -> Option<MigratedLease> {
     let is_current = local.is_some_and(|local| {
         !is_placeholder(&local) && (granted_ttl <= 0 || granted_ttl == local.ttl)
     });

@@ -153,7 +153,7 @@ impl SourceClient {
 }
 
 /// The value of a gauge without labels in a page of metrics.
-pub(crate) fn gauge(page: &[u8], name: &str) -> Option<u64> {
+pub fn gauge(page: &[u8], name: &str) -> Option<u64> {
     let page = String::from_utf8_lossy(page);
     let text = page.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '))?;
     // Parse a float, because Prometheus' format prints large numbers with an exponent.

@@ -145,11 +145,11 @@ impl Migration {
             .or(self.source_has_v2_data.load(Relaxed).then_some(SourceFault::V2Data))
     }
 
-    pub(crate) fn replace_source_has_v2_data(&self, has_data: bool) -> bool {
+    pub fn replace_source_has_v2_data(&self, has_data: bool) -> bool {
         self.source_has_v2_data.swap(has_data, Relaxed)
     }
 
-    pub(crate) fn replace_source_fault(&self, fault: Option<SourceFault>) -> Option<SourceFault> {
+    pub fn replace_source_fault(&self, fault: Option<SourceFault>) -> Option<SourceFault> {
         self.source_fault.send_replace(fault)
     }
 

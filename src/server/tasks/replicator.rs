@@ -14,7 +14,6 @@ use bytes::Bytes;
 use futures_lite::future::or;
 use tokio::sync::{mpsc, oneshot};
 use urd_api::migration::Migration;
-use urd_api::migration::replicator::{self, MigratingMember, MigrationMeasurement, SnapshotFiles};
 use urd_api::migration::source::SourceClient;
 use urd_api::node::Tasks;
 use urd_base::files::{create_private, remove_if_present, sync_path};
@@ -23,6 +22,7 @@ use urd_base::limits::REQUEST_BYTES_MAX;
 use urd_base::race::after;
 use urd_formats::etcd::bolt::read::Database;
 use urd_formats::etcd::{EtcdFileError, snapshot};
+use urd_replicator::{MigratingMember, MigrationMeasurement, SnapshotFiles};
 use urd_rpc::reply::callback;
 use urd_shard::{MemberShared, ServerShard};
 use urd_store::View;
@@ -57,7 +57,7 @@ impl MigratingMember for MemberAccess {
     }
 
     fn leading_term(&self) -> Option<Term> {
-        replicator::leading_term(&self.shared.publication.load(), self.shared.identity.member)
+        urd_replicator::leading_term(&self.shared.publication.load(), self.shared.identity.member)
     }
 
     fn refuses_growth(&self) -> bool {
@@ -164,7 +164,7 @@ pub async fn run(shard: Rc<ServerShard>, client: SourceClient, snapshot_dir: Pat
         urd_runtime::set_affinity(&cpus).ok();
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
         match runtime {
-            Ok(runtime) => runtime.block_on(replicator::run(member_access, client)),
+            Ok(runtime) => runtime.block_on(urd_replicator::run(member_access, client)),
             Err(error) => tracing::error!(%error, "cannot follow etcd: start a runtime"),
         }
     });

@@ -11,12 +11,12 @@ use bytes::Bytes;
 use prost::Message;
 use tokio::sync::oneshot;
 use urd_api::migration::Migration;
-use urd_api::migration::replicator::{self, MigratingMember, MigrationMeasurement, SnapshotFiles};
 use urd_api::node::{StateAccess, Tasks};
 use urd_api::shard::Shard;
 use urd_base::ids::Term;
 use urd_formats::etcd::bolt::read::Database;
 use urd_formats::etcd::{EtcdFileError, snapshot};
+use urd_replicator::{MigratingMember, MigrationMeasurement, SnapshotFiles};
 use urd_rpc::reply::callback;
 use urd_store::command::CommandKind;
 use urd_store::migration::{MigrationRequest, Step};
@@ -106,7 +106,7 @@ impl ReplicatorHost {
     pub(crate) fn spawn(self) {
         let shard = Rc::clone(&self.shard);
         let client = shard.state().migration.client().expect("a standby has a source").clone();
-        shard.spawn(replicator::run(self, client));
+        shard.spawn(urd_replicator::run(self, client));
         shard.spawn_with(urd_api::v3::migration::guard);
     }
 
@@ -137,7 +137,7 @@ impl MigratingMember for ReplicatorHost {
         if self.canary == Some(Canary::StaleDownload) {
             return Some(Term(1));
         }
-        replicator::leading_term(&self.shard.published(), self.shard.state().identity.member)
+        urd_replicator::leading_term(&self.shard.published(), self.shard.state().identity.member)
     }
 
     fn refuses_growth(&self) -> bool {

@@ -17,7 +17,7 @@ use super::state::{Position, Replicator};
 impl<M: MigratingMember> Replicator<M> {
     /// Also records the index in the source's log up to which all changes are copied. Fails if the
     /// source lacks changes that were already copied. Returns false if it has no history to check.
-    pub(super) async fn check_and_record_source_history(&self) -> Result<bool, Interruption> {
+    pub(crate) async fn check_and_record_source_history(&self) -> Result<bool, Interruption> {
         if !self.member.view().members().version().has(Feature::Histories) {
             return Ok(false);
         }

@@ -28,7 +28,7 @@ const COMPARED_VALUE_BYTES_MAX: usize = 64 << 10;
 const HASH_INTERVAL: Duration = Duration::from_secs(60);
 
 impl<M: MigratingMember> Replicator<M> {
-    pub(super) async fn check_continuity(&self) -> Result<(), Interruption> {
+    pub(crate) async fn check_continuity(&self) -> Result<(), Interruption> {
         let record = self.progress_while_following()?;
         let copied = Revision(record.revision);
         let history = self.check_and_record_source_history().await;

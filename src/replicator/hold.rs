@@ -16,7 +16,7 @@ use super::host::{MigratingMember, MigrationMeasurement};
 use super::interruption::Interruption;
 use super::probes::NEWEST;
 use super::state::{LEADER_CHECK_INTERVAL, Replicator};
-use crate::migration::watchers;
+use urd_api::migration::watchers;
 
 const EXPIRY_POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The poll interval grows by one second for this many held leases.
@@ -30,7 +30,7 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 impl<M: MigratingMember> Replicator<M> {
     /// Runs until the hold ends or the member stops. Only the leader acts.
-    pub(super) async fn release_leases(&self) {
+    pub(crate) async fn release_leases(&self) {
         let is_holding = || self.member.view().lease_hold().is_some() && !self.member.is_stopping();
         while is_holding() {
             let hold_ended = async {

@@ -11,13 +11,13 @@ use super::interruption::Interruption;
 use super::state::Replicator;
 
 /// In a request to etcd: its newest revision.
-pub(super) const NEWEST: Revision = Revision(0);
+pub(crate) const NEWEST: Revision = Revision(0);
 /// The key `\0`. As both the key and the range end of a request, it selects all keys.
-pub(super) const ALL_KEYS: &[u8] = &[0];
+pub(crate) const ALL_KEYS: &[u8] = &[0];
 
 impl<M: MigratingMember> Replicator<M> {
     /// Checks that etcd can read `revision`, which proves that no later change is compacted.
-    pub(super) async fn check_readable(&self, revision: Revision) -> Result<(), Interruption> {
+    pub(crate) async fn check_readable(&self, revision: Revision) -> Result<(), Interruption> {
         match self.is_readable(revision).await {
             Ok(true) => Ok(()),
             Ok(false) => Err(Interruption::Compacted),
@@ -30,7 +30,7 @@ impl<M: MigratingMember> Replicator<M> {
         }
     }
 
-    pub(super) async fn is_readable(&self, revision: Revision) -> Result<bool, Status> {
+    pub(crate) async fn is_readable(&self, revision: Revision) -> Result<bool, Status> {
         match self.probe_read(revision).await {
             Ok(_) => Ok(true),
             Err(status) if is_compacted(&status) => Ok(false),
@@ -39,14 +39,14 @@ impl<M: MigratingMember> Replicator<M> {
     }
 
     /// etcd's newest revision, by a linearizable read.
-    pub(super) async fn source_revision(&self) -> Result<Revision, Status> {
+    pub(crate) async fn source_revision(&self) -> Result<Revision, Status> {
         let response = self.probe_read(NEWEST).await?;
         Ok(Revision(response.header.map_or(0, |header| header.revision)))
     }
 
     /// A cheap linearizable read of the key `\0` at etcd, at `revision` or [`NEWEST`]. Callers use
     /// only the header or error.
-    pub(super) async fn probe_read(&self, revision: Revision) -> Result<RangeResponse, Status> {
+    pub(crate) async fn probe_read(&self, revision: Revision) -> Result<RangeResponse, Status> {
         let request = RangeRequest {
             key: ALL_KEYS.into(),
             revision: revision.0,
@@ -56,15 +56,15 @@ impl<M: MigratingMember> Replicator<M> {
         self.client.unary(Method::Range, request).await
     }
 
-    pub(super) async fn source_status(&self) -> Result<StatusResponse, Status> {
+    pub(crate) async fn source_status(&self) -> Result<StatusResponse, Status> {
         self.client.unary(Method::Status, StatusRequest {}).await
     }
 }
 
-pub(super) fn is_compacted(status: &Status) -> bool {
+pub(crate) fn is_compacted(status: &Status) -> bool {
     Rejected::from_text(&status.message) == Some(Rejected::Compacted)
 }
 
-pub(super) fn is_future(status: &Status) -> bool {
+pub(crate) fn is_future(status: &Status) -> bool {
     Rejected::from_text(&status.message) == Some(Rejected::FutureRevision)
 }

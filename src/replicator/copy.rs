@@ -23,21 +23,21 @@ use super::entries::{ChangeEntries, lease_steps};
 use super::host::{MigratingMember, SnapshotFiles};
 use super::interruption::Interruption;
 use super::state::Replicator;
-use crate::migration::leases;
+use urd_api::migration::leases;
 
 /// The file of the one snapshot that is being downloaded or saved.
-pub(super) const TEMPORARY_FILE: &str = "etcd-snapshot.part";
+pub(crate) const TEMPORARY_FILE: &str = "etcd-snapshot.part";
 /// Approximate number of copied changes that one raft entry deletes when the copy starts again.
 const CLEARED_PER_ENTRY: usize = 10_000;
 
 /// A downloaded and verified snapshot of etcd.
-pub(super) struct Download<'a, M: MigratingMember> {
-    pub(super) database: Database,
+pub(crate) struct Download<'a, M: MigratingMember> {
+    pub(crate) database: Database,
     _file: Temporary<'a, M>,
 }
 
 /// Removes the [`TEMPORARY_FILE`] when it is dropped.
-pub(super) struct Temporary<'a, M: MigratingMember>(pub(super) &'a M);
+pub(crate) struct Temporary<'a, M: MigratingMember>(pub(crate) &'a M);
 
 impl<M: MigratingMember> Drop for Temporary<'_, M> {
     fn drop(&mut self) {
@@ -48,12 +48,12 @@ impl<M: MigratingMember> Drop for Temporary<'_, M> {
 
 impl<M: MigratingMember> Replicator<M> {
     /// Removes the downloaded snapshot that a killed process may have left.
-    pub(super) fn remove_leftover(&self) {
+    pub(crate) fn remove_leftover(&self) {
         drop(Temporary(&self.member));
     }
 
     /// Downloads and verifies a snapshot, either for a full copy or to get changed passwords.
-    pub(super) async fn download_snapshot(&self) -> Result<Download<'_, M>, Interruption> {
+    pub(crate) async fn download_snapshot(&self) -> Result<Download<'_, M>, Interruption> {
         let files = self.member.files();
         let removed_on_drop = Temporary(&self.member);
         let file_error = |error| Interruption::File { path: files.path(TEMPORARY_FILE), error };
@@ -73,7 +73,7 @@ impl<M: MigratingMember> Replicator<M> {
 
     /// Copies the source into a store without a complete copy. An interrupted attempt is not
     /// continued, because its snapshot may have been of other data.
-    pub(super) async fn make_first_copy(&self) -> Result<(), Interruption> {
+    pub(crate) async fn make_first_copy(&self) -> Result<(), Interruption> {
         let copied = self.member.view().revision();
         if copied > Revision(1) {
             let found = self.source_revision().await?;
@@ -96,13 +96,13 @@ impl<M: MigratingMember> Replicator<M> {
         Ok(())
     }
 
-    pub(super) fn log_end_of_copy(&self, begun: Instant) {
+    pub(crate) fn log_end_of_copy(&self, begun: Instant) {
         let (Revision(revision), took) = (self.member.view().revision(), self.member.now() - begun);
         tracing::info!(revision, ?took, "copied etcd's data");
     }
 
     /// The steps that copy a snapshot into a cleared store.
-    pub(super) fn snapshot_steps<'a>(
+    pub(crate) fn snapshot_steps<'a>(
         &self,
         database: &'a Database,
     ) -> Result<impl Iterator<Item = Result<Step, EtcdFileError>> + use<'a, M>, Interruption> {
@@ -133,7 +133,7 @@ impl<M: MigratingMember> Replicator<M> {
     }
 
     /// Replaces this cluster's users and roles by those in a snapshot of etcd.
-    pub(super) fn users_step(&self, database: &Database) -> Result<Step, Interruption> {
+    pub(crate) fn users_step(&self, database: &Database) -> Result<Step, Interruption> {
         let version = self.member.view().members().version();
         let roles: Vec<Role> = restore::messages(database, buckets::AUTH_ROLES)?;
         let lacks_key = |role: &Role| role.key_permission.iter().any(|it| it.key.is_empty());

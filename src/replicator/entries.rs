@@ -154,7 +154,7 @@ impl Iterator for ChangeEntries {
     }
 }
 
-pub(super) fn lease_steps(
+pub(crate) fn lease_steps(
     updated: &[MigratedLease],
     removed_ids: &[i64],
     request_bytes_max: usize,

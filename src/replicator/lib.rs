@@ -44,8 +44,8 @@ use urd_store::migration::{Begin, Phase, Step};
 pub use self::host::{MigratingMember, MigrationMeasurement, SnapshotFiles, leading_term};
 use self::interruption::Interruption;
 use self::state::{LEADER_CHECK_INTERVAL, PAUSE_MAX, PAUSE_MIN, Replicator};
-use super::is_empty;
-use super::source::SourceClient;
+use urd_api::migration::is_empty;
+use urd_api::migration::source::SourceClient;
 
 /// Amounts to 30 s of waiting for a higher cluster version.
 const VERSION_POLLS_UNTIL_WARNING: u32 = 300;

@@ -26,8 +26,8 @@ use super::entries::lease_steps;
 use super::host::{MigratingMember, MigrationMeasurement};
 use super::interruption::{Interruption, UntilInterrupted};
 use super::state::Replicator;
-use crate::migration::leases;
-use crate::migration::users::AuthVersion;
+use urd_api::migration::leases;
+use urd_api::migration::users::AuthVersion;
 
 const COMPARISON_INTERVAL: Duration = Duration::from_secs(1);
 /// How often the leader checks, between two comparisons, whether a switch waits for the last one.
@@ -45,7 +45,7 @@ const TTLS_COMPARED_LAST: usize = 512;
 impl<M: MigratingMember> Replicator<M> {
     /// The last comparison runs after etcd's writes are stopped. It proposes `Settled`, for which
     /// the switch waits.
-    pub(super) async fn copy_compactions_leases_and_users(&self) -> UntilInterrupted {
+    pub(crate) async fn copy_compactions_leases_and_users(&self) -> UntilInterrupted {
         let mut next_comparison = self.member.now();
         // The last copied revision, and the time of the last progress, to detect a watch that has
         // gone silent.

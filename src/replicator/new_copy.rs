@@ -22,7 +22,7 @@ const KEPT_FILES: usize = 2;
 const LOG_GROWTH_BYTES: u64 = 256 << 20;
 
 impl<M: MigratingMember> Replicator<M> {
-    pub(super) async fn stage_new_copy(&self) -> Result<(), Interruption> {
+    pub(crate) async fn stage_new_copy(&self) -> Result<(), Interruption> {
         let source_bytes = u64::try_from(self.source_status().await?.db_size).unwrap_or(0);
         let view = self.member.view();
         if !view.members().version().has(Feature::StagedCopies) {
@@ -41,7 +41,7 @@ impl<M: MigratingMember> Replicator<M> {
         proposals.wait_for_all().await
     }
 
-    pub(super) async fn install_new_copy(
+    pub(crate) async fn install_new_copy(
         &self,
         record: &MigrationRecord,
     ) -> Result<(), Interruption> {

@@ -11,63 +11,63 @@ use urd_store::migration::{MigrationRecord, Phase, Step};
 use super::host::{MigratingMember, MigrationMeasurement};
 use super::interruption::Interruption;
 use super::proposals::Proposals;
-use crate::migration::source::SourceClient;
+use urd_api::migration::source::SourceClient;
 
-pub(super) const LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(100);
+pub(crate) const LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// Bounds of the exponential backoff after an error.
-pub(super) const PAUSE_MIN: Duration = Duration::from_millis(100);
-pub(super) const PAUSE_MAX: Duration = Duration::from_secs(5);
+pub(crate) const PAUSE_MIN: Duration = Duration::from_millis(100);
+pub(crate) const PAUSE_MAX: Duration = Duration::from_secs(5);
 
-pub(super) struct Replicator<M> {
-    pub(super) member: M,
-    pub(super) client: SourceClient,
+pub(crate) struct Replicator<M> {
+    pub(crate) member: M,
+    pub(crate) client: SourceClient,
     /// The term in which the current attempt began.
-    pub(super) term: Cell<Term>,
+    pub(crate) term: Cell<Term>,
     /// Number of checks that have found the cluster version too low to begin the migration.
-    pub(super) version_polls: Cell<u32>,
+    pub(crate) version_polls: Cell<u32>,
     /// Whether the next watch asks etcd to split large responses. It is toggled when a watch stays
     /// silent: etcd needs minutes to split a revision with 200,000 deletions, but cannot send more
     /// than 2 GiB unsplit.
-    pub(super) wants_fragments: Cell<bool>,
+    pub(crate) wants_fragments: Cell<bool>,
     /// The lease id at which the next comparison of TTLs with etcd's continues.
-    pub(super) next_lease_to_check: Cell<LeaseId>,
+    pub(crate) next_lease_to_check: Cell<LeaseId>,
     /// A position that the source has reported, and that the copy had not reached then.
-    pub(super) uncopied_position: Cell<Option<Position>>,
+    pub(crate) uncopied_position: Cell<Option<Position>>,
     /// A revision of the copy, and the size of its snapshot.
-    pub(super) measured_copy: Cell<Option<(Revision, u64)>>,
-    pub(super) next_hash_comparison: Cell<Instant>,
+    pub(crate) measured_copy: Cell<Option<(Revision, u64)>>,
+    pub(crate) next_hash_comparison: Cell<Instant>,
 }
 
 /// An entry in the log of a source that is Urd, with the revision after it.
 #[derive(Clone, Copy)]
-pub(super) struct Position {
-    pub(super) timeline: Timeline,
-    pub(super) index: Index,
-    pub(super) revision: Revision,
+pub(crate) struct Position {
+    pub(crate) timeline: Timeline,
+    pub(crate) index: Index,
+    pub(crate) revision: Revision,
 }
 
 impl<M: MigratingMember> Replicator<M> {
-    pub(super) fn fail_if_damaged<T>(&self, read: Checked<T>) -> Result<T, Interruption> {
+    pub(crate) fn fail_if_damaged<T>(&self, read: Checked<T>) -> Result<T, Interruption> {
         read.inspect_err(|damage| self.member.report_damage(damage)).map_err(Interruption::Damaged)
     }
 
     /// Counts the error, and keeps it for `urdctl migrate status` and `urdctl doctor`.
-    pub(super) fn record_failure(&self, interruption: &Interruption) {
+    pub(crate) fn record_failure(&self, interruption: &Interruption) {
         self.member.measure(MigrationMeasurement::Failure);
         let text = interruption.to_string();
         self.member.migration().record_failure(self.member.now(), text, interruption.fault());
     }
 
-    pub(super) fn leads(&self) -> bool {
+    pub(crate) fn leads(&self) -> bool {
         self.member.leading_term() == Some(self.term.get())
     }
 
-    pub(super) fn proposals(&self) -> Proposals<'_, M> {
+    pub(crate) fn proposals(&self) -> Proposals<'_, M> {
         Proposals::new(&self.member, self.term.get())
     }
 
     /// Proposes migration steps to raft in order, and waits until all are applied.
-    pub(super) async fn propose_all(
+    pub(crate) async fn propose_all(
         &self,
         steps: impl IntoIterator<Item = Step>,
     ) -> Result<(), Interruption> {
@@ -76,12 +76,12 @@ impl<M: MigratingMember> Replicator<M> {
         proposals.wait_for_all().await
     }
 
-    pub(super) fn migration_record(&self) -> Result<MigrationRecord, Interruption> {
+    pub(crate) fn migration_record(&self) -> Result<MigrationRecord, Interruption> {
         self.member.view().migration_record().copied().ok_or(Interruption::PhaseChanged)
     }
 
     /// Fails unless this member leads, and the phase is following or switching.
-    pub(super) fn progress_while_following(&self) -> Result<MigrationRecord, Interruption> {
+    pub(crate) fn progress_while_following(&self) -> Result<MigrationRecord, Interruption> {
         if !self.leads() {
             return Err(Interruption::NotLeading);
         }

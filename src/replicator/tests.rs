@@ -25,8 +25,8 @@ use urd_store::{Damage, Store};
 
 use super::proposals::Proposals;
 use super::*;
-use crate::migration::Migration;
-use crate::migration::source::{
+use urd_api::migration::Migration;
+use urd_api::migration::source::{
     HttpAnswer, PerEndpoint, Responses, SourceCall, SourceLink, UnusableEndpoint,
 };
 

@@ -26,20 +26,20 @@ use super::host::MigratingMember;
 use super::interruption::{Interruption, UntilInterrupted};
 use super::probes::ALL_KEYS;
 use super::state::{LEADER_CHECK_INTERVAL, Replicator};
-use crate::migration::leases;
-use crate::migration::source::CALL_TIMEOUT;
+use urd_api::migration::leases;
+use urd_api::migration::source::CALL_TIMEOUT;
 
 /// Once the changes received from etcd reach this size, no further watch responses are batched with
 /// them.
 const COLLECTED_BYTES_MAX: usize = 1 << 20;
 
 /// A watch that the source has confirmed, and the changes received so far.
-pub(super) struct OpenWatch<S> {
+pub(crate) struct OpenWatch<S> {
     responses: S,
     collector: ChangeCollector,
 }
 
-pub(super) trait WatchResponses:
+pub(crate) trait WatchResponses:
     Stream<Item = Result<WatchResponse, Status>> + Unpin
 {
 }
@@ -47,7 +47,7 @@ pub(super) trait WatchResponses:
 impl<S: Stream<Item = Result<WatchResponse, Status>> + Unpin> WatchResponses for S {}
 
 impl<M: MigratingMember> Replicator<M> {
-    pub(super) async fn open_watch(&self) -> Result<OpenWatch<impl WatchResponses>, Interruption> {
+    pub(crate) async fn open_watch(&self) -> Result<OpenWatch<impl WatchResponses>, Interruption> {
         let copied_revision = Revision(self.progress_while_following()?.revision);
         let create = WatchCreateRequest {
             key: ALL_KEYS.into(),
@@ -74,7 +74,7 @@ impl<M: MigratingMember> Replicator<M> {
         }
     }
 
-    pub(super) async fn copy_changes(
+    pub(crate) async fn copy_changes(
         &self,
         watch: OpenWatch<impl WatchResponses>,
     ) -> UntilInterrupted {

@@ -13,7 +13,7 @@ use super::interruption::Interruption;
 
 const PENDING_STEPS_MAX: usize = 4;
 
-pub(super) struct Proposals<'a, M> {
+pub(crate) struct Proposals<'a, M> {
     member: &'a M,
     term: Term,
     /// The steps that have no outcome yet, the oldest first.
@@ -23,17 +23,17 @@ pub(super) struct Proposals<'a, M> {
 }
 
 impl<'a, M: MigratingMember> Proposals<'a, M> {
-    pub(super) fn new(member: &'a M, term: Term) -> Self {
+    pub(crate) fn new(member: &'a M, term: Term) -> Self {
         Self { member, term, pending: VecDeque::new(), staging: None }
     }
 
     /// Stages the steps instead of applying them, as the replacement of the copy at `revision`.
-    pub(super) fn replacing(self, revision: Revision) -> Self {
+    pub(crate) fn replacing(self, revision: Revision) -> Self {
         Self { staging: Some((revision, 0)), ..self }
     }
 
     /// Proposes a step, once fewer than [`PENDING_STEPS_MAX`] are pending.
-    pub(super) async fn add(&mut self, mut step: Step) -> Result<(), Interruption> {
+    pub(crate) async fn add(&mut self, mut step: Step) -> Result<(), Interruption> {
         if self.member.leading_term() != Some(self.term) {
             return Err(Interruption::NotLeading);
         }
@@ -72,7 +72,7 @@ impl<'a, M: MigratingMember> Proposals<'a, M> {
     }
 
     /// Does not wait for the outcomes of the last steps.
-    pub(super) async fn add_all(
+    pub(crate) async fn add_all(
         &mut self,
         steps: impl IntoIterator<Item = Step>,
     ) -> Result<(), Interruption> {
@@ -93,7 +93,7 @@ impl<'a, M: MigratingMember> Proposals<'a, M> {
     }
 
     /// Fails at the first refused proposal. Dropping the future loses no outcome.
-    pub(super) async fn wait_for_all(&mut self) -> Result<(), Interruption> {
+    pub(crate) async fn wait_for_all(&mut self) -> Result<(), Interruption> {
         while !self.pending.is_empty() {
             self.wait_for_oldest().await?;
         }

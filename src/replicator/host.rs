@@ -12,7 +12,7 @@ use urd_formats::etcd::bolt::read::Database;
 use urd_member::published::Published;
 use urd_store::{Damage, View};
 
-use crate::migration::Migration;
+use urd_api::migration::Migration;
 
 pub trait MigratingMember {
     fn view(&self) -> View;

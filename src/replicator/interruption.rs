@@ -9,13 +9,13 @@ use urd_formats::etcd::EtcdFileError;
 use urd_rpc::status::Status;
 use urd_store::Damage;
 
-use crate::migration::SourceFault;
+use urd_api::migration::SourceFault;
 
-pub(super) type UntilInterrupted = Result<std::convert::Infallible, Interruption>;
+pub(crate) type UntilInterrupted = Result<std::convert::Infallible, Interruption>;
 
 /// Why copying from etcd is interrupted.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Interruption {
+pub(crate) enum Interruption {
     #[error("this member is not the leader")]
     NotLeading,
     #[error("the migration has ended")]
@@ -92,7 +92,7 @@ impl From<Status> for Interruption {
 }
 
 impl Interruption {
-    pub(super) fn fault(&self) -> Option<SourceFault> {
+    pub(crate) fn fault(&self) -> Option<SourceFault> {
         matches!(self, Self::NoRoomToSave { .. } | Self::NoRoomToCopy { .. })
             .then_some(SourceFault::NoRoomToCopy)
     }
