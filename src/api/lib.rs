@@ -1,8 +1,8 @@
 //! etcd's APIs: decodes and validates requests, and encodes responses.
 //!
 //! - [`v3`] has the gRPC services, [`v2`] the older API, and [`http`] the other pages.
-//! - `console` has the web page for people, and `profile` the CPU profiles.
-//! - [`auth`] has passwords and tokens, and [`migration`] replicates a running etcd.
+//! - `profile` has the CPU profiles, and [`busiest`] samples the requests for `urdctl top`.
+//! - [`auth`] has passwords and tokens, and [`migration`] the state of a live migration.
 //! - [`quota`] is the space quota. [`memory`] and `workspace` count what the services hold, and
 //!   [`fair_queue`] orders the requests that wait for memory or for bcrypt.
 //! - [`shard`] batches the services' requests to the member, and passes on its responses.
@@ -31,13 +31,10 @@
 pub mod auth;
 pub mod busiest;
 pub mod conflicts;
-mod console;
-mod diagnosis;
 pub mod fair_queue;
 pub mod http;
 pub mod limits;
 mod member_changes;
-pub mod member_report;
 pub mod memory;
 pub mod migration;
 pub mod node;
@@ -46,12 +43,10 @@ mod password_check;
 mod profile;
 pub mod quota;
 pub mod read;
-mod required_auth;
-pub mod samples;
+pub mod required_auth;
 pub mod scrubs;
 pub mod shard;
 pub mod state;
-pub mod symptoms;
 pub mod v2;
 pub mod v3;
 mod workspace;

@@ -23,17 +23,15 @@ use urd_member::defragmentation::DefragmentationStatus;
 use urd_member::lease_request::{LeaseRequest, LeaseResponse};
 use urd_member::published::Published;
 use urd_proto::etcdserverpb::ResponseHeader;
-use urd_rpc::Call;
 use urd_rpc::fair::Share;
 use urd_rpc::reply::{Reply, Respond};
 use urd_rpc::status::{Code, Status, fixed};
+use urd_rpc::{Call, Method};
 use urd_store::command::CommandKind;
 use urd_store::{Checked, CompactionHash, Damage, v2};
 
 use super::read::WaitingRead;
-use super::samples::LoadSample;
 use super::state::ShardState;
-use crate::member_report::Reported;
 
 /// Access to the member's newest published state, and to the state that a shard's services share.
 pub trait StateAccess: Sized + 'static {
@@ -231,16 +229,14 @@ pub trait HostUpkeep {
     /// [`ApiMeasurement::SnapshotEnded`].
     fn snapshot_begun(&self) -> u64;
     fn operations(&self) -> Operations;
-    /// The newest status report of each member. A call requests newer ones, so there are none until
-    /// shortly after the first call.
-    fn member_reports(&self) -> Arc<Vec<Reported>>;
-    /// Collects new reports, for which each member first opens a new connection to each other.
-    fn reports_with_tested_links(&self) -> oneshot::Receiver<Arc<Vec<Reported>>>;
-    /// Makes all members sample their load for a while, from the next reports on.
-    fn request_load(&self);
-    /// The request rates and put latencies sampled later than `after` (Unix time in milliseconds),
-    /// the oldest first.
-    fn samples(&self, after: i64) -> Vec<LoadSample>;
+    /// Serves `Load` or `Progress`, once the caller's permission has been checked.
+    fn report_on_members<N: Tasks>(
+        &self,
+        node: &Rc<N>,
+        method: Method,
+        message: Bytes,
+        reply: Box<dyn Reply>,
+    );
     /// The text of `/metrics`.
     fn metrics(&self, state: &ShardState) -> String;
     /// Changes the log level of the process. The error lists the levels.
@@ -289,23 +285,6 @@ pub async fn linearizable<N: LogAccess>(node: &Rc<N>) -> Result<(), Unavailable>
     let (sender, receiver) = oneshot::channel();
     node.queue_linearizable_read(WaitingRead::Wake(sender));
     receiver.await.unwrap_or(Err(Unavailable::Stopped))
-}
-
-/// Waits for new reports of all members, since the cached ones may be of any age.
-pub(crate) async fn fresh_reports<N: MaintenanceAccess>(
-    node: &N,
-) -> Result<Arc<Vec<Reported>>, Status> {
-    const POLL_INTERVAL: Duration = Duration::from_millis(20);
-    // Each read requests new reports.
-    let cached = node.upkeep().member_reports();
-    while !node.is_draining() {
-        node.sleep(POLL_INTERVAL).await;
-        let reports = node.upkeep().member_reports();
-        if !Arc::ptr_eq(&reports, &cached) {
-            return Ok(reports);
-        }
-    }
-    Err(Unavailable::Stopped.into())
 }
 
 /// Sends a request about a lease to the leader at once, not when the returned future is polled.

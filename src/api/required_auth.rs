@@ -11,17 +11,17 @@ use crate::node::StateAccess;
 use crate::v3::migration;
 
 /// Why requests and probes fail.
-pub(super) const REASON: &str = "authentication is disabled, so a member with --initial-root-password-file serves no client. \
+pub const REASON: &str = "authentication is disabled, so a member with --initial-root-password-file serves no client. \
      During a migration, enable it at the source, or remove the flag";
 
 /// Whether the member must refuse clients because authentication is disabled.
 #[inline]
-pub(super) fn is_unmet<N: StateAccess>(node: &N) -> bool {
+pub fn is_unmet<N: StateAccess>(node: &N) -> bool {
     node.state().limits.requires_auth && !node.is_auth_enabled()
 }
 
 /// Whether authentication is still to come, so that nobody may be taken for root meanwhile.
-pub(super) fn awaits_users<N: StateAccess>(node: &N) -> bool {
+pub fn awaits_users<N: StateAccess>(node: &N) -> bool {
     is_unmet(node) || migration::awaits_etcd_users(node)
 }
 

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use clap::{Arg, ArgAction, Command};
 
-use super::values;
+use urd_settings::values;
 
 /// Whether this program was started under `name`, for example through a link.
 #[must_use]

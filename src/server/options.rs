@@ -7,6 +7,7 @@ use urd_api::migration::Migration;
 use urd_base::ids::MemberId;
 use urd_base::{limits, random};
 use urd_config::Config;
+use urd_insight::data::ConsoleData;
 use urd_member::raft;
 use urd_monitoring::audit::AuditLog;
 use urd_monitoring::metrics::Metrics;
@@ -20,7 +21,6 @@ use urd_runtime as runtime;
 use urd_shard::MemberShared;
 use urd_shard::access::ClientAccess;
 use urd_shard::compaction_hashes::CompactionHashes;
-use urd_shard::console::ConsoleData;
 use urd_shard::observers::CallMonitors;
 use urd_shard::startup::Startup;
 use urd_shard::table::ShardTable;
@@ -40,7 +40,7 @@ pub fn member_shared(member: &PreparedMember) -> Result<MemberShared, RunError> 
     let memory_limit = memory_limit::of(config.memory_limit);
     let monitors = start_monitors(config, memory_limit, &metrics, cpus)?;
     let startup = Startup::begin(config, identity.member).map_err(RunError::Random)?;
-    let console = ConsoleData::new(shards.count());
+    let console = Arc::new(ConsoleData::new(shards.count()));
     let restarter = Arc::clone(&member.restarter);
     Ok(MemberShared {
         identity,

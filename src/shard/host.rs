@@ -6,10 +6,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
-use tokio::sync::oneshot;
-use urd_api::member_report::Reported;
-use urd_api::node::ApiMeasurement;
-use urd_api::samples::LoadSample;
+use bytes::Bytes;
+use urd_api::node::{ApiMeasurement, Tasks};
 use urd_api::shard::{HostUpkeep, Publication, ShardHost, WatcherProgress};
 use urd_api::state::ShardState;
 use urd_base::ids::{MemberId, Revision};
@@ -18,7 +16,9 @@ use urd_base::progress::Operations;
 use urd_base::traffic::PeerTraffic;
 use urd_member::ShardRequest;
 use urd_member::defragmentation::DefragmentationStatus;
+use urd_rpc::Method;
 use urd_rpc::call::Call;
+use urd_rpc::reply::Reply;
 use urd_runtime::{self as runtime, Pool};
 use urd_store::CompactionHash;
 use urd_system::clock::unix_nanoseconds;
@@ -210,20 +210,14 @@ impl HostUpkeep for ServerHost {
         self.shared.metrics.operations.clone()
     }
 
-    fn member_reports(&self) -> Arc<Vec<Reported>> {
-        self.shared.console.member_reports.get()
-    }
-
-    fn reports_with_tested_links(&self) -> oneshot::Receiver<Arc<Vec<Reported>>> {
-        self.shared.console.member_reports.request_link_tests()
-    }
-
-    fn request_load(&self) {
-        self.shared.console.member_reports.is_load_wanted.store(true, Relaxed);
-    }
-
-    fn samples(&self, after: i64) -> Vec<LoadSample> {
-        self.shared.console.samples.after(after)
+    fn report_on_members<N: Tasks>(
+        &self,
+        node: &Rc<N>,
+        method: Method,
+        message: Bytes,
+        reply: Box<dyn Reply>,
+    ) {
+        urd_insight::calls::serve(node, Arc::clone(&self.shared.console), method, message, reply);
     }
 
     fn metrics(&self, state: &ShardState) -> String {

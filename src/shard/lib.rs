@@ -12,7 +12,6 @@
 
 pub mod access;
 pub mod compaction_hashes;
-pub mod console;
 pub mod frontend;
 mod host;
 pub mod mesh;

@@ -6,7 +6,6 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use urd_api::http;
 use urd_api::memory::ServiceMemory;
 use urd_api::node::{StateAccess, Tasks};
 use urd_api::state::ShardState;
@@ -87,7 +86,8 @@ impl Service for ShardService {
         let audit = self.0.host().shared.monitors.audit.as_ref();
         let audit_entry =
             audit.and_then(|audit| audit::requests::begin(audit, client, &mut request));
-        let response = http::serve(&self.0, scope, client, request).await;
+        let console = &self.0.host().shared.console;
+        let response = urd_insight::http::serve(&self.0, console, scope, client, request).await;
         if let Some(audit_entry) = audit_entry {
             audit_entry.end(&response);
         }

@@ -15,10 +15,10 @@ use urd_rpc::fair::MemoryBudget;
 
 use crate::access::ClientAccess;
 use crate::compaction_hashes::{CompactionHashes, OnDamage};
-use crate::console::ConsoleData;
 use crate::observers::CallMonitors;
 use crate::startup::Startup;
 use crate::table::ShardTable;
+use urd_insight::data::ConsoleData;
 
 pub struct MemberShared {
     pub identity: MemberIdentity,
@@ -32,7 +32,7 @@ pub struct MemberShared {
     pub service_memory: Arc<SharedServiceMemory>,
     pub metrics: Arc<Metrics>,
     pub monitors: CallMonitors,
-    pub console: ConsoleData,
+    pub console: Arc<ConsoleData>,
     /// The migration from an etcd, if one is under way.
     pub migration: Arc<Migration>,
     /// Counts the defragmentations of the store that shards have requested, and those that are

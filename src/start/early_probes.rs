@@ -14,8 +14,8 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use futures_lite::future::yield_now;
-use urd_api::http::starting::{AwaitingPeers, NotReady, Starting};
 use urd_base::mutex::Mutex;
+use urd_insight::starting::{AwaitingPeers, NotReady, Starting};
 use urd_net::{self as net, Backlog, WaitingConnection, accept_all};
 use urd_runtime::{sleep, spawn_local, within};
 use urd_system::executor::spawn;

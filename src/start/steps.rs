@@ -4,12 +4,12 @@ use std::cell::OnceCell;
 use std::sync::{Arc, Once};
 
 use urd_api::http::health::STARTING;
-use urd_api::http::starting::NotReady;
 use urd_api::shard::Publication;
 use urd_base::limits;
 use urd_client::Client;
 use urd_client::tls::TlsIdentity;
 use urd_config::Config;
+use urd_insight::starting::NotReady;
 use urd_member::MemberEnd;
 use urd_rpc::Scope;
 use urd_runtime as runtime;

@@ -130,7 +130,7 @@ impl Jwt {
         self.probe.as_deref()
     }
 
-    pub(crate) fn accepts_probe(&self, probe: &[u8]) -> bool {
+    pub fn accepts_probe(&self, probe: &[u8]) -> bool {
         self.is_signed(KEY_PAIR_PROBE, probe)
     }
 

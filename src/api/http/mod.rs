@@ -2,16 +2,14 @@
 //! `/v2` go to [`v2`], if it is enabled.
 
 mod command_line;
-mod diagnosis;
 mod etcd_peers;
 pub mod health;
 mod log_level;
 mod pages;
-pub(super) mod paths;
+pub mod paths;
 mod peers;
 mod profiles;
-pub mod starting;
-pub(super) mod user;
+pub mod user;
 
 use std::rc::Rc;
 
@@ -25,9 +23,9 @@ use urd_rpc::scope::{NOT_READY_TEXT, Scope};
 use urd_rpc::status::Status;
 
 use super::node::ApiNode;
-use super::{console, required_auth, v2};
+use super::{required_auth, v2};
 
-pub use self::pages::metrics as metrics_page;
+pub use self::pages::{is_monitoring, metrics as metrics_page};
 
 pub async fn serve<N: ApiNode>(
     node: &Rc<N>,
@@ -35,10 +33,6 @@ pub async fn serve<N: ApiNode>(
     client: &Rc<ClientInfo>,
     request: Request<Bytes>,
 ) -> Response<Body> {
-    if request.uri().path() == urd_documents::diagnosis::PATH && scope != Scope::Peers {
-        return closing(&request, diagnosis::serve(node, scope, client, &request).await)
-            .map(Body::Whole);
-    }
     match scope {
         Scope::Clients | Scope::Http => serve_clients(node, scope, client, request).await,
         Scope::Metrics if pages::is_monitoring(&paths::normalize(request.uri().path())) => {
@@ -55,16 +49,14 @@ pub async fn serve<N: ApiNode>(
     }
 }
 
-/// Serves a client address while the member is not ready and may never be. The console, metrics and
+/// Serves a client address while the member is not ready and may never be. The metrics and
 /// health checks show an operator why. None of the member's data are served.
 async fn serve_while_not_ready<N: ApiNode>(
     node: &Rc<N>,
     request: &Request<Bytes>,
 ) -> Response<Bytes> {
     let path = request.uri().path();
-    let response = if node.state().limits.console && console::is_console_path(path) {
-        console::serve_without_data(node, request).await
-    } else if pages::is_monitoring(&paths::normalize(path)) {
+    let response = if pages::is_monitoring(&paths::normalize(path)) {
         pages::serve(node, request).await
     } else {
         text(StatusCode::SERVICE_UNAVAILABLE, format!("{NOT_READY_TEXT}\n"))
@@ -73,7 +65,7 @@ async fn serve_while_not_ready<N: ApiNode>(
 }
 
 /// Closes the connection after `response`, since the next one may find the member ready.
-fn closing(request: &Request<Bytes>, mut response: Response<Bytes>) -> Response<Bytes> {
+pub fn closing(request: &Request<Bytes>, mut response: Response<Bytes>) -> Response<Bytes> {
     if request.version() < Version::HTTP_2 {
         response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
     }
@@ -103,8 +95,6 @@ async fn serve_clients<N: ApiNode>(
         }
     } else if limits.serves_profiles && profiles::is_pprof_path(path) {
         profiles::serve(&request).await.map(Body::Whole)
-    } else if limits.console && console::is_console_path(path) {
-        console::serve(node, &request).await.map(Body::Whole)
     } else if has_api && path == log_level::PATH {
         log_level::serve(node, client, &request).await.map(Body::Whole)
     } else {

@@ -35,7 +35,7 @@ impl Page {
     }
 }
 
-pub(super) fn is_monitoring(path: &str) -> bool {
+pub fn is_monitoring(path: &str) -> bool {
     path == "/metrics" || matches!(Page::parse(path), Some(Page::Health | Page::Checks(_)))
 }
 

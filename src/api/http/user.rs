@@ -18,7 +18,7 @@ use crate::{required_auth, v3};
 
 /// The v3 user of an HTTP request.
 #[derive(Clone)]
-pub(crate) struct HttpUser {
+pub struct HttpUser {
     pub(crate) name: Arc<str>,
     /// The user's bcrypt hash when the request was authenticated.
     pub(crate) password_hash: Bytes,
@@ -26,7 +26,7 @@ pub(crate) struct HttpUser {
 
 /// Authenticates an HTTP request by password, token, or else client certificate. `None` if the
 /// credentials are missing or wrong.
-pub(crate) async fn identify<N: LogAccess>(
+pub async fn identify<N: LogAccess>(
     node: &Rc<N>,
     client: &Rc<ClientInfo>,
     request: &Request<Bytes>,
@@ -72,7 +72,7 @@ pub(crate) async fn identify<N: LogAccess>(
 
 /// How much information about the cluster an HTTP caller may see, from least to most.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum CallerRank {
+pub enum CallerRank {
     /// The caller has no valid token, and sees only public information such as the metrics.
     Nobody,
     /// An authenticated user without the role `root`, who may see the members and alarms.
@@ -85,10 +85,7 @@ pub(crate) enum CallerRank {
 /// The access level of the user whose token is in the request's `Authorization` header. Everybody
 /// is `Root` while authentication is disabled, unless it is still to come: from a migration's copy
 /// of etcd's users, or from `--initial-root-password-file`.
-pub(crate) async fn caller_rank<N: LogAccess>(
-    node: &Rc<N>,
-    request: &Request<Bytes>,
-) -> CallerRank {
+pub async fn caller_rank<N: LogAccess>(node: &Rc<N>, request: &Request<Bytes>) -> CallerRank {
     if required_auth::awaits_users(&**node) {
         return CallerRank::Nobody;
     }
@@ -124,7 +121,7 @@ pub(super) fn rank_by_local_state<N: Tasks>(node: &N, request: &Request<Bytes>) 
 
 /// The name and password in the value of an `Authorization: Basic` header. `None` for another
 /// scheme or a malformed value.
-pub(crate) fn parse_basic_auth(value: &[u8]) -> Option<(String, Vec<u8>)> {
+pub fn parse_basic_auth(value: &[u8]) -> Option<(String, Vec<u8>)> {
     const SCHEME: &[u8] = b"Basic ";
     let (scheme, encoded) = value.split_at_checked(SCHEME.len())?;
     if !scheme.eq_ignore_ascii_case(SCHEME) {

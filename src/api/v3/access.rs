@@ -270,7 +270,7 @@ impl<N: Tasks> Layer for ReplyWithUser<N> {
 
 /// Logs a request that was rejected because of its user or its credentials, at a limited rate.
 /// Ignores other errors.
-pub(crate) fn log_refusal<N: Tasks>(
+pub fn log_refusal<N: Tasks>(
     node: &N,
     method: Method,
     client: &ClientInfo,

@@ -69,7 +69,7 @@ pub fn answer<N: StateAccess>(
 
 /// Runs `serve` in a new task, and sends its response. The task goes on if the client cancels the
 /// call.
-pub(super) fn respond_in_task<N: Tasks>(
+pub fn respond_in_task<N: Tasks>(
     node: &Rc<N>,
     reply: Box<dyn Reply>,
     serve: impl AsyncFnOnce(&Rc<N>, &dyn Reply) -> Result<Encoded, Status> + 'static,

@@ -1,4 +1,4 @@
-//! `urdpb.Diagnostics`, which `urdctl du` and `urdctl top` call.
+//! Scans for what takes the space: `urdpb.Diagnostics.Usage`, which `urdctl du` calls.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -9,20 +9,18 @@ use urd_base::error::Unavailable;
 use urd_base::limits;
 use urd_proto::etcdserverpb::RangeRequest;
 use urd_proto::keys::prefix_end;
-use urd_proto::urdpb::{LoadRequest, LoadResponse, UsageRequest};
+use urd_proto::urdpb::{UsageRequest, UsageResponse};
 use urd_rpc::encoded::Encoded;
 use urd_rpc::fair::Share;
 use urd_rpc::reply::{Reply, unless_cancelled};
 use urd_rpc::status::{Code, Status};
-use urd_store::usage::UsageScan;
+use urd_store::usage::{HistorySize, UsageScan};
 
 use super::answers::respond_in_task;
 use super::kv::check_range_permission;
 use super::maintenance::run_in_turns;
 use super::requests::decode;
-use crate::diagnosis::SpaceUse;
-use crate::member_report::{self, member_name};
-use crate::node::{HostUpkeep, MaintenanceAccess, Tasks, fresh_reports};
+use crate::node::Tasks;
 
 /// For each shard, and one more for root. The rankings of one scan can take several megabytes.
 const USAGE_SCANS_MAX: usize = 3;
@@ -59,8 +57,15 @@ pub(super) fn usage<N: Tasks>(node: &Rc<N>, message: Bytes, reply: Box<dyn Reply
     });
 }
 
+pub struct SpaceUse {
+    /// A lower bound, if the scan is incomplete.
+    pub history: HistorySize,
+    /// `None` if the scan has run out of time.
+    pub usage: Option<UsageResponse>,
+}
+
 /// What takes the space, as far as a scan finds out within `time`. `None` if too many scans run.
-pub(crate) async fn measure_space<N: Tasks>(node: &N, time: Duration) -> Option<SpaceUse> {
+pub async fn measure_space<N: Tasks>(node: &N, time: Duration) -> Option<SpaceUse> {
     let scans = &node.state().usage_scans;
     if scans.get() >= USAGE_SCANS_MAX {
         return None;
@@ -91,26 +96,4 @@ impl Drop for RunningScan<'_> {
     fn drop(&mut self) {
         self.0.update(|count| count - 1);
     }
-}
-
-pub(super) fn load<N: MaintenanceAccess>(node: &Rc<N>, message: Bytes, reply: Box<dyn Reply>) {
-    respond_in_task(node, reply, async move |node, reply| {
-        let LoadRequest {} = decode(&message)?;
-        node.upkeep().request_load();
-        let reports = unless_cancelled(reply, fresh_reports(&**node)).await?;
-        let published = node.published();
-        let missing = reports.iter().filter_map(|reported| {
-            let reason = match &reported.report {
-                Ok(report) if report.load.is_some() => return None,
-                Ok(report) => format!("Urd {} does not report its load", report.version),
-                Err(error) => error.to_string(),
-            };
-            Some(format!(
-                "{}: {reason}",
-                member_name(published.view.members().get(reported.member)?)
-            ))
-        });
-        let load = Some(member_report::cluster_load(&reports));
-        Ok(Encoded::new(&LoadResponse { load, missing: missing.collect() }))
-    });
 }

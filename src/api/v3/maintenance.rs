@@ -17,9 +17,7 @@ use urd_proto::etcdserverpb::{
     DowngradeInfo, HashKvRequest, HashKvResponse, HashRequest, HashResponse, MoveLeaderRequest,
     MoveLeaderResponse, StatusRequest, StatusResponse,
 };
-use urd_proto::urdpb::{
-    MemberProgress, ProgressRequest, ProgressResponse, ScrubRequest, ScrubResponse,
-};
+use urd_proto::urdpb::{ScrubRequest, ScrubResponse};
 use urd_rpc::encoded::Encoded;
 use urd_rpc::fair::Share;
 use urd_rpc::method::Method;
@@ -32,14 +30,14 @@ use super::answers::respond_in_task;
 use super::requests::decode;
 use crate::node::{
     ApiMeasurement, ApiNode, HostUpkeep, LeaderAccess, LogAccess, MaintenanceAccess, MeasuredRead,
-    StateAccess, Tasks, fresh_reports, linearizable, run_read_step,
+    StateAccess, Tasks, linearizable, run_read_step,
 };
 use crate::scrubs::ScrubState;
 
 const DEFRAGMENTATION_POLL_INTERVAL: Duration = Duration::from_millis(10);
 const SCRUB_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Serves `Defragment`, `Hash`, `HashKV`, `MoveLeader`, `Progress` and `Scrub`, each in a separate
+/// Serves `Defragment`, `Hash`, `HashKV`, `MoveLeader` and `Scrub`, each in a separate
 /// task, since they take long.
 pub(super) fn call<N: ApiNode>(
     node: &Rc<N>,
@@ -52,7 +50,6 @@ pub(super) fn call<N: ApiNode>(
         Method::Hash => hash(&**node, decode(&message)?, reply).await,
         Method::HashKv | Method::RepairHashKv => hash_kv(&**node, decode(&message)?, reply).await,
         Method::MoveLeader => move_leader(&**node, decode(&message)?).await,
-        Method::Progress => progress(&**node, decode(&message)?, reply).await,
         _ => scrub(&**node, decode(&message)?, reply).await,
     });
 }
@@ -154,27 +151,6 @@ async fn defragment<N: MaintenanceAccess>(
         }
     }
     Err(CANCELLED)
-}
-
-/// `Progress`: the running operations of all members. They come through the peer connections,
-/// because a member that waits for a snapshot admits no clients.
-async fn progress<N: MaintenanceAccess>(
-    node: &N,
-    _: ProgressRequest,
-    reply: &dyn Reply,
-) -> Result<Encoded, Status> {
-    let reports = unless_cancelled(reply, fresh_reports(node)).await?;
-    let published = node.published();
-    let members = published.view.members().iter().filter_map(|member| {
-        let (operations, error) = match &reports.iter().find(|it| it.member.0 == member.id)?.report
-        {
-            Ok(report) => (report.operations.clone(), String::new()),
-            Err(error) => (Vec::new(), error.to_string()),
-        };
-        Some(MemberProgress { id: member.id, name: member.name.clone(), operations, error })
-    });
-    let members = members.collect();
-    Ok(Encoded::new(&ProgressResponse { header: Some(node.header(&published)), members }))
 }
 
 /// `Scrub`: responds after a complete scrub, or as soon as damage is known. Concurrent calls share

@@ -6,7 +6,7 @@ pub mod answers;
 pub mod auth;
 pub(crate) mod cluster;
 pub mod cost;
-pub(crate) mod diagnostics;
+pub mod diagnostics;
 pub(crate) mod downgrade;
 pub(crate) mod election;
 pub(crate) mod health;
@@ -42,10 +42,12 @@ use urd_rpc::observed::CallObserver;
 use urd_rpc::reply::Reply;
 use urd_rpc::slow::SlowCallDetails;
 
-pub(super) use self::access::{identify, log_refusal};
+pub(super) use self::access::identify;
+pub use self::access::log_refusal;
 use self::agent::{QueueAgent, Routes};
 use self::requests::decode;
 use self::waits::await_feature;
+use super::node::HostUpkeep;
 use super::node::{ApiNode, MaintenanceAccess};
 use super::read::WaitingRead;
 use super::required_auth;
@@ -120,10 +122,11 @@ fn serve_here<N: ApiNode>(node: &Rc<N>, call: Call) {
         | Method::HashKv
         | Method::MoveLeader
         | Method::Scrub
-        | Method::Progress
         | Method::RepairHashKv => maintenance::call(node, method, message, reply),
         Method::Usage => diagnostics::usage(node, message, reply),
-        Method::Load => diagnostics::load(node, message, reply),
+        Method::Load | Method::Progress => {
+            node.upkeep().report_on_members(node, method, message, reply)
+        }
         Method::Snapshot => snapshot::snapshot(node, needs_leader, &message, reply),
         Method::Downgrade => downgrade::downgrade(node, message, reply),
         Method::AuthEnable

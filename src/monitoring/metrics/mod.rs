@@ -40,13 +40,13 @@ use arc_swap::ArcSwap;
 use urd_api::conflicts::Conflicts;
 use urd_api::limits::ServiceLimits;
 use urd_api::scrubs::Scrubs;
-use urd_api::symptoms::SymptomLog;
 use urd_api::v2::V2Tally;
 use urd_base::identity::MemberIdentity;
 use urd_base::mutex::Mutex;
 use urd_base::progress::Operations;
 use urd_base::traffic::PeerTraffic;
 use urd_formats::archive::ArchiveStatus;
+use urd_insight::symptoms::SymptomLog;
 use urd_member::published::Published;
 use urd_rpc::fair::MemoryBudget;
 

@@ -1,9 +1,9 @@
-//! The counts from which a member finds its [symptoms](urd_api::symptoms).
+//! The counts from which a member finds its [symptoms](urd_insight::symptoms).
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use urd_api::symptoms::{EventCount, EventCounts, Symptom, SymptomKind};
 use urd_base::durations::Histogram;
+use urd_insight::symptoms::{EventCount, EventCounts, Symptom, SymptomKind};
 use urd_rpc::method::Streaming;
 use urd_rpc::{Code, Method};
 
@@ -20,7 +20,7 @@ const FAILURES: [Code; 6] = [
 ];
 
 impl Metrics {
-    /// Call it at each [`INTERVAL`](urd_api::symptoms::INTERVAL).
+    /// Call it at each [`INTERVAL`](urd_insight::symptoms::INTERVAL).
     pub fn record_symptoms(&self) {
         let counts = self.event_counts();
         self.symptom_log.lock().record(counts);

@@ -9,15 +9,15 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures_util::future::{join, join_all};
 use prost::Message as _;
-use urd_api::member_report::{
-    ConnectionsReport, HealthReport, LinkReport, MemberReport, ReportRequest, Reported,
-    UpkeepReport, operation_message,
-};
 use urd_base::ids::MemberId;
 use urd_base::link::LinkFailure;
 use urd_base::traffic::PeerTraffic;
 use urd_client::tls;
 use urd_documents::diagnosis;
+use urd_insight::member_report::{
+    ConnectionsReport, HealthReport, LinkReport, MemberReport, ReportRequest, Reported,
+    UpkeepReport, operation_message,
+};
 use urd_member::peer_request::PeerRequestKind;
 use urd_monitoring::metrics::open_descriptors;
 use urd_peer::PeerTransport;
@@ -51,7 +51,7 @@ pub async fn run(shared: Arc<MemberShared>, transport: Rc<PeerTransport>) {
 
 pub async fn record_symptoms(shared: Arc<MemberShared>) {
     loop {
-        runtime::tick(urd_api::symptoms::INTERVAL).await;
+        runtime::tick(urd_insight::symptoms::INTERVAL).await;
         shared.metrics.record_symptoms();
     }
 }

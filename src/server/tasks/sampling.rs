@@ -5,9 +5,9 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
-use urd_api::member_report::{MemberReport, Reported};
-use urd_api::samples::{INTERVAL, LoadSample};
 use urd_base::ids::MemberId;
+use urd_insight::member_report::{MemberReport, Reported};
+use urd_insight::samples::{INTERVAL, LoadSample};
 use urd_peer::PeerTransport;
 use urd_runtime as runtime;
 use urd_shard::MemberShared;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use urd_api::member_report::{CLOCK_OFFSET_MAX, Reported};
+use urd_insight::member_report::{CLOCK_OFFSET_MAX, Reported};
 use urd_peer::PeerTransport;
 use urd_runtime as runtime;
 use urd_shard::MemberShared;

@@ -46,7 +46,7 @@ use crate::listeners::peer_port;
 use crate::member_list::{self, MemberList};
 
 /// The member's status text during a repair, for peers and for systemd.
-const REPAIR_STATUS: &str = urd_api::http::starting::NotReady::Repairing.text();
+const REPAIR_STATUS: &str = urd_insight::starting::NotReady::Repairing.text();
 /// A file that describes the last repaired damage. Its modification time is that of the repair.
 pub const REPAIRED_FILE: &str = "repaired";
 /// The subdirectory that keeps a member's old files for inspection, after its data differed from

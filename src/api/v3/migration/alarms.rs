@@ -35,7 +35,7 @@ const FIELD_MASK: u64 = (1 << FIELD_BITS) - 1;
 const FINISHED_ID: u64 = MARK << (2 * FIELD_BITS);
 
 /// By a switch to any cluster.
-pub(crate) fn is_raised_by_switch(alarm: &AlarmMember) -> bool {
+pub fn is_raised_by_switch(alarm: &AlarmMember) -> bool {
     alarm.member_id >> (2 * FIELD_BITS) == MARK || alarm.member_id >> 32 == OWNERLESS_MARK
 }
 

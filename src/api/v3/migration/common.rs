@@ -27,7 +27,7 @@ const ERROR_GRACE: Duration = Duration::from_millis(500);
 
 /// The error text for reads while a migration's copy of etcd is incomplete or aborted. `None` in
 /// any other state.
-pub(crate) fn why_incomplete<N: StateAccess>(node: &N) -> Option<&'static str> {
+pub fn why_incomplete<N: StateAccess>(node: &N) -> Option<&'static str> {
     match node.state().migration.progress().phase? {
         Phase::Copying => Some("the copy of etcd is not complete yet: see `urdctl migrate status`"),
         Phase::Aborted => {

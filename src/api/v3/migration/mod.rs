@@ -15,7 +15,7 @@
 //! [`source_lost`] ends the migration without etcd. [`v2_data`] finds what is never copied.
 
 mod admission;
-pub(crate) mod alarms;
+pub mod alarms;
 mod checks;
 mod common;
 mod forwarding;
@@ -41,7 +41,7 @@ use urd_rpc::status::Status;
 use urd_store::migration::Phase;
 
 pub(crate) use self::admission::awaits_etcd_users;
-pub(crate) use self::common::why_incomplete;
+pub use self::common::why_incomplete;
 use self::common::{NO_CLIENT, within_ask_timeout};
 pub use self::forwarding::catch_up;
 use self::forwarding::{forward_call, is_for_etcd};
@@ -101,7 +101,7 @@ fn lacks_data<N: StateAccess>(node: &N, method: Method) -> bool {
 
 /// For health checks: why a migration blocks linearizable reads on this member, if it does. Never
 /// reveals etcd's address.
-pub(crate) async fn why_reads_blocked<N: LogAccess>(node: &Rc<N>) -> Option<&'static str> {
+pub async fn why_reads_blocked<N: LogAccess>(node: &Rc<N>) -> Option<&'static str> {
     let migration = &node.state().migration;
     if !migration.is_on() || migration.is_incomplete() {
         return why_incomplete(&**node);

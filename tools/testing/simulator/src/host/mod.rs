@@ -10,19 +10,19 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use futures_lite::future::yield_now;
-use tokio::sync::oneshot;
 use urd_api::auth::{Authenticator, Tokens};
 use urd_api::limits::ServiceLimits;
-use urd_api::member_report::Reported;
 use urd_api::memory::ServiceMemory;
 use urd_api::migration::Migration;
+use urd_api::node::Tasks;
 use urd_api::node::{ApiMeasurement, StateAccess};
-use urd_api::samples::LoadSample;
 use urd_api::scrubs::Scrubs;
 use urd_api::shard::{HostUpkeep, Publication, Shard, ShardHost, WatcherProgress};
 use urd_api::state::ShardState;
 use urd_api::v3::watch::WatchHub;
+use urd_base::error::Unavailable;
 use urd_base::identity::MemberIdentity;
 use urd_base::ids::{ClusterId, MemberId, Revision};
 use urd_base::io_scheduler::EngineUrgency;
@@ -31,7 +31,9 @@ use urd_base::traffic::PeerTraffic;
 use urd_member::ShardRequest;
 use urd_member::defragmentation::{DefragmentationRequests, DefragmentationStatus};
 use urd_rpc::Call;
+use urd_rpc::Method;
 use urd_rpc::fair::Turns;
+use urd_rpc::reply::Reply;
 use urd_rpc::slow::{SlowCalls, SlowLog};
 use urd_store::{CompactionHash, Damage};
 
@@ -286,18 +288,8 @@ impl HostUpkeep for SteppedHost {
         Operations::default()
     }
 
-    fn member_reports(&self) -> Arc<Vec<Reported>> {
-        Arc::default()
-    }
-
-    fn reports_with_tested_links(&self) -> oneshot::Receiver<Arc<Vec<Reported>>> {
-        oneshot::channel().1
-    }
-
-    fn request_load(&self) {}
-
-    fn samples(&self, _: i64) -> Vec<LoadSample> {
-        Vec::new()
+    fn report_on_members<N: Tasks>(&self, _: &Rc<N>, _: Method, _: Bytes, reply: Box<dyn Reply>) {
+        reply.fail(Unavailable::Stopped.into());
     }
 
     fn metrics(&self, _: &ShardState) -> String {

@@ -7,9 +7,10 @@ use urd_member::serving::ServingState;
 use urd_proto::etcdserverpb::{AlarmMember, AlarmType, Member};
 use urd_store::usage::HistorySize;
 
-use super::facts::{DAY_SECONDS, Details, Facts, SpaceUse};
+use super::facts::{DAY_SECONDS, Details, Facts};
 use super::findings;
 use crate::member_report::{HealthReport, LinkReport, MemberReport, Reported};
+use urd_api::v3::diagnostics::SpaceUse;
 
 const NOW: i64 = 100 * DAY_SECONDS;
 
@@ -231,7 +232,7 @@ fn any_member_that_cannot_reach_the_source_is_found() {
     for (nth, severity) in [Severity::Down, Severity::Degraded].into_iter().enumerate() {
         let mut facts = Facts { is_migrating: true, ..healthy() };
         health(&mut facts, nth).source_fault =
-            Some(crate::migration::SourceFault::Unavailable.into());
+            Some(urd_api::migration::SourceFault::Unavailable.into());
         assert_eq!(findings(&facts)[0].severity, severity);
     }
 }

@@ -18,9 +18,9 @@ use urd_base::progress::{OperationKind, Progress};
 use urd_proto::etcdserverpb::Member;
 use urd_proto::urdpb::{Load, Operation};
 
-use crate::busiest;
-use crate::migration::SourceFault;
 use crate::symptoms::Symptom;
+use urd_api::busiest;
+use urd_api::migration::SourceFault;
 
 /// As in etcd.
 pub const CLOCK_OFFSET_MAX: Duration = Duration::from_secs(1);
@@ -145,7 +145,7 @@ pub struct HealthReport {
     pub symptoms: Vec<Symptom>,
     #[prost(message, optional, tag = "19")]
     pub connections: Option<ConnectionsReport>,
-    /// See [`Jwt::probe`](crate::auth::Jwt::probe). It would let anyone guess a weak secret.
+    /// See [`Jwt::probe`](urd_api::auth::Jwt::probe). It would let anyone guess a weak secret.
     #[prost(bytes, optional, tag = "20")]
     #[serde(skip)]
     pub token_probe: Option<Vec<u8>>,
@@ -280,6 +280,11 @@ pub struct MemberReports {
 }
 
 impl MemberReports {
+    /// Makes all members sample their load for a while, from the next reports on.
+    pub(crate) fn request_load(&self) {
+        self.is_load_wanted.store(true, Relaxed);
+    }
+
     pub fn request_link_tests(&self) -> oneshot::Receiver<Arc<Vec<Reported>>> {
         let (sender, receiver) = oneshot::channel();
         self.link_test_waiters.lock().push(sender);

@@ -11,7 +11,7 @@ use super::facts::{DAY_SECONDS, Facts, SAVE_SNAPSHOT, in_words, seconds_since, u
 use super::load;
 use crate::member_report::{MemberReport, Reported};
 use crate::symptoms::{Symptom, SymptomKind};
-use crate::v3::migration::alarms::is_raised_by_switch;
+use urd_api::v3::migration::alarms::is_raised_by_switch;
 
 const QUOTA_WARNING_PERCENT: u64 = 80;
 /// Old versions are worth a finding from this number on, or from this share of the quota.

@@ -19,25 +19,27 @@ use urd_proto::etcdserverpb::{AlarmMember, AlarmType, Member};
 use urd_proto::urdpb::{LoadRow, Operation};
 use urd_rpc::responses;
 
-use crate::busiest::weight;
+use crate::data::ConsoleData;
 use crate::diagnosis::{connected_voters, diagnose, may_lack_users};
-use crate::http::paths::query_number;
-use crate::http::user::{CallerRank, caller_rank};
 use crate::member_report::{MemberReport, Reported, UpkeepReport, cluster_load};
-use crate::node::{HostUpkeep, LogAccess, MaintenanceAccess, StateAccess};
 use crate::samples::LoadSample;
-use crate::v2;
-use crate::v3::migration;
+use urd_api::busiest::weight;
+use urd_api::http::paths::query_number;
+use urd_api::http::user::{CallerRank, caller_rank};
+use urd_api::node::{HostUpkeep, LogAccess, MaintenanceAccess, StateAccess};
+use urd_api::v2;
+use urd_api::v3::migration;
 
 const SHOWN_NAMES_MAX: usize = 8;
 
 pub(super) async fn serve<N: LogAccess + MaintenanceAccess>(
     node: &Rc<N>,
+    data: &ConsoleData,
     request: &Request<Bytes>,
 ) -> Response<Bytes> {
     let rank = caller_rank(node, request).await;
     let samples = query_number(request.uri().query(), "samples")
-        .map(|after| node.upkeep().samples(after))
+        .map(|after| data.samples.after(after))
         .unwrap_or_default();
     // `why_reads_blocked` makes a linearizable read, which needs a leader. The console reports a
     // missing leader separately.
@@ -46,7 +48,7 @@ pub(super) async fn serve<N: LogAccess + MaintenanceAccess>(
     } else {
         migration::why_reads_blocked(node).await
     };
-    let reports = (rank >= CallerRank::User).then(|| node.upkeep().member_reports());
+    let reports = (rank >= CallerRank::User).then(|| data.member_reports.get());
     let reports = reports.filter(|it| !may_lack_users(&**node, it));
     let serving = node.published().serving;
     let status = json!({
@@ -59,10 +61,10 @@ pub(super) async fn serve<N: LogAccess + MaintenanceAccess>(
         "refusal": migration_obstacle,
         "user": rank >= CallerRank::User,
         "root": rank == CallerRank::Root,
-        "members": if rank >= CallerRank::User { members_json(&**node) } else { Value::Null },
+        "members": if rank >= CallerRank::User { members_json(&**node, data) } else { Value::Null },
         "alarms": if rank >= CallerRank::User { alarms_json(&**node) } else { Value::Null },
         "findings": diagnose(&**node, reports.as_ref().map(|it| &it[..]), None).findings,
-        "busiest": reports.as_ref().filter(|_| rank == CallerRank::Root).map(|it| busiest_json(&**node, it)),
+        "busiest": reports.as_ref().filter(|_| rank == CallerRank::Root).map(|it| busiest_json(data, it)),
         "serving": {"state": serving.name(), "text": serving.to_string()},
         "majority": majority_json(&**node),
         "conflicts": conflicts_json(&**node),
@@ -101,9 +103,9 @@ fn sample_json(sample: &LoadSample, rank: CallerRank) -> Value {
     json!([sample.time, rounded(calls), rounded(sample.writes), stages])
 }
 
-fn members_json<N: MaintenanceAccess>(node: &N) -> Value {
+fn members_json<N: MaintenanceAccess>(node: &N, data: &ConsoleData) -> Value {
     let published = node.published();
-    let reports = node.upkeep().member_reports();
+    let reports = data.member_reports.get();
     let traffic = node.upkeep().peer_traffic();
     let entry = |member: &Member| {
         let id = MemberId(member.id);
@@ -186,8 +188,8 @@ fn alarms_json<N: StateAccess>(node: &N) -> Value {
 }
 
 /// Prefixes are in base64, because keys may contain any bytes.
-fn busiest_json<N: MaintenanceAccess>(node: &N, reports: &[Reported]) -> Value {
-    node.upkeep().request_load();
+fn busiest_json(data: &ConsoleData, reports: &[Reported]) -> Value {
+    data.member_reports.request_load();
     let load = cluster_load(reports);
     let rows = |rows: &[LoadRow], field: &str, name: fn(&[u8]) -> String| -> Value {
         let entry = |row: &LoadRow| {

@@ -20,10 +20,10 @@ use urd_rpc::responses;
 use urd_rpc::status::Code;
 use urd_store::{Checked, View};
 
-use crate::http::paths::query_number;
-use crate::http::user::{CallerRank, caller_rank};
-use crate::node::{LogAccess, fail_if_damaged};
-use crate::v3::migration;
+use urd_api::http::paths::query_number;
+use urd_api::http::user::{CallerRank, caller_rank};
+use urd_api::node::{LogAccess, fail_if_damaged};
+use urd_api::v3::migration;
 
 const PAGE_LEASES: usize = 50;
 /// The keys of a lease are counted up to this number.

@@ -14,11 +14,12 @@ use urd_rpc::call::ClientInfo;
 use urd_rpc::responses::{self, method_not_allowed};
 use urd_rpc::scope::Scope;
 
-use super::user::{identify, parse_basic_auth};
+use crate::data::ConsoleData;
 use crate::diagnosis::{diagnose, is_worth_measuring, may_lack_users};
 use crate::member_report::Reported;
-use crate::node::{ApiNode, HostUpkeep};
-use crate::{required_auth, v3};
+use urd_api::http::user::{identify, parse_basic_auth};
+use urd_api::node::{ApiNode, HostUpkeep};
+use urd_api::{required_auth, v3};
 
 /// How long a diagnosis may look for what takes the space.
 const SCAN_TIME: Duration = Duration::from_secs(2);
@@ -26,6 +27,7 @@ const SCAN_TIME: Duration = Duration::from_secs(2);
 /// With `?brief`, responds at once with what a guest may see. `?bundle` adds the raw facts.
 pub(super) async fn serve<N: ApiNode>(
     node: &Rc<N>,
+    data: &ConsoleData,
     scope: Scope,
     client: &Rc<ClientInfo>,
     request: &Request<Bytes>,
@@ -39,7 +41,7 @@ pub(super) async fn serve<N: ApiNode>(
             Err("details are not available on a metrics address; use a client address".to_owned())
         }
         _ if query == Some("brief") => Err("the request was brief".to_owned()),
-        _ => permitted_reports(node, client, request).await,
+        _ => permitted_reports(node, data, client, request).await,
     };
     let space = match &reports {
         Ok(reports) if is_worth_measuring(reports) => {
@@ -68,6 +70,7 @@ pub(super) async fn serve<N: ApiNode>(
 /// As in the console, any user may see the members. The error says why this caller may not.
 async fn permitted_reports<N: ApiNode>(
     node: &Rc<N>,
+    data: &ConsoleData,
     client: &Rc<ClientInfo>,
     request: &Request<Bytes>,
 ) -> Result<Vec<Reported>, String> {
@@ -91,7 +94,7 @@ async fn permitted_reports<N: ApiNode>(
         );
         return Err("it has rejected the password or the token".to_owned());
     }
-    let reports = node.upkeep().reports_with_tested_links().await;
+    let reports = data.member_reports.request_link_tests().await;
     // A stopping member drops its links, and would blame its peers for that.
     let reports = reports.ok().filter(|_| !node.is_draining()).ok_or("it is stopping")?;
     if !needs_login && (node.is_auth_enabled() || may_lack_users(&**node, &reports)) {

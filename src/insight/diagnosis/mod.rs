@@ -18,14 +18,14 @@ use urd_proto::etcdserverpb::AlarmType;
 use urd_store::View;
 
 pub(crate) use self::availability::{first_startup, repair, startup};
-pub(crate) use self::facts::SpaceUse;
 use self::facts::{Details, Facts};
 pub(crate) use self::storage::is_worth_measuring;
-use crate::auth::Tokens;
 use crate::member_report::{Reported, member_name};
-use crate::node::{HostUpkeep, MaintenanceAccess};
-use crate::required_auth;
-use crate::v3::migration;
+use urd_api::auth::Tokens;
+use urd_api::node::{HostUpkeep, MaintenanceAccess};
+use urd_api::required_auth;
+use urd_api::v3::diagnostics::SpaceUse;
+use urd_api::v3::migration;
 
 /// `reports` is `None` for a guest.
 pub(crate) fn diagnose<N: MaintenanceAccess>(

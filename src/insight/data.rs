@@ -2,9 +2,9 @@
 
 use std::sync::atomic::AtomicI64;
 
+use crate::member_report::MemberReports;
+use crate::samples::LoadSamples;
 use urd_api::busiest::Busiest;
-use urd_api::member_report::MemberReports;
-use urd_api::samples::LoadSamples;
 
 pub struct ConsoleData {
     pub busiest: Busiest,

@@ -14,9 +14,9 @@ use urd_rpc::responses::{TEXT, json, not_found, text, with_type};
 use urd_rpc::scope::Scope;
 use urd_rpc::service::Service;
 
-use super::health::STARTING;
-use super::pages::is_monitoring;
 use crate::diagnosis::{first_startup, repair, startup};
+use urd_api::http::health::STARTING;
+use urd_api::http::{closing, is_monitoring};
 
 const METRICS: &str = "\
 # HELP etcd_server_has_leader 1 if this member knows a leader, otherwise 0.
@@ -72,8 +72,7 @@ impl Service for Starting {
         request: Request<Bytes>,
     ) -> Response<Body> {
         let response = respond(&request, self.reason, self.awaits_peers.get());
-        let response =
-            if scope == Scope::Metrics { response } else { super::closing(&request, response) };
+        let response = if scope == Scope::Metrics { response } else { closing(&request, response) };
         response.map(Body::Whole)
     }
 }

@@ -5,10 +5,9 @@ use std::time::Duration;
 use urd_base::ids::{MemberId, Revision};
 use urd_member::serving::ServingState;
 use urd_proto::etcdserverpb::{AlarmMember, Member};
-use urd_proto::urdpb::UsageResponse;
-use urd_store::usage::HistorySize;
 
 use crate::member_report::{HealthReport, LinkReport, MemberReport, Reported, member_name};
+use urd_api::v3::diagnostics::SpaceUse;
 
 pub(super) const DAY_SECONDS: i64 = 86_400;
 /// With a fixed name, the command would overwrite the last good backup.
@@ -52,13 +51,6 @@ pub(super) struct Details {
     pub(super) space: Option<SpaceUse>,
     /// The members whose JWTs this one refuses.
     pub(super) foreign_signers: Vec<MemberId>,
-}
-
-pub(crate) struct SpaceUse {
-    /// A lower bound, if the scan is incomplete.
-    pub(crate) history: HistorySize,
-    /// `None` if the scan has run out of time.
-    pub(crate) usage: Option<UsageResponse>,
 }
 
 impl Facts {

@@ -18,8 +18,10 @@ use bytes::Bytes;
 use http::{HeaderValue, Method, Request, Response, StatusCode, header};
 use urd_rpc::responses::{method_not_allowed, not_found, with_status, with_type};
 
-use super::node::{LogAccess, MaintenanceAccess};
-use crate::http::paths::below;
+use urd_api::http::paths::below;
+use urd_api::node::{LogAccess, MaintenanceAccess};
+
+use crate::data::ConsoleData;
 
 const PAGE: &str = "/console";
 
@@ -78,6 +80,7 @@ pub(super) fn is_console_path(path: &str) -> bool {
 
 pub(super) async fn serve<N: LogAccess + MaintenanceAccess>(
     node: &Rc<N>,
+    data: &ConsoleData,
     request: &Request<Bytes>,
 ) -> Response<Bytes> {
     if request.method() != Method::GET {
@@ -86,7 +89,7 @@ pub(super) async fn serve<N: LogAccess + MaintenanceAccess>(
     let name = match request.uri().path().strip_prefix(PAGE).unwrap_or_default() {
         "" => "",
         "/" => return redirect_to_page(),
-        "/status" => return with_security_headers(status::serve(node, request).await),
+        "/status" => return with_security_headers(status::serve(node, data, request).await),
         "/leases" => return with_security_headers(leases::serve(node, request).await),
         name => name.trim_start_matches('/'),
     };
@@ -99,11 +102,12 @@ pub(super) async fn serve<N: LogAccess + MaintenanceAccess>(
 /// serves itself.
 pub(super) async fn serve_without_data<N: LogAccess + MaintenanceAccess>(
     node: &Rc<N>,
+    data: &ConsoleData,
     request: &Request<Bytes>,
 ) -> Response<Bytes> {
     match request.uri().path().strip_prefix(PAGE) {
         Some("/leases") => not_found(),
-        _ => serve(node, request).await,
+        _ => serve(node, data, request).await,
     }
 }
 

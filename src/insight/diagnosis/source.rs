@@ -6,7 +6,7 @@ use urd_documents::diagnosis::{Check, Finding};
 
 use super::facts::{Facts, in_words, seconds_since, uptime_seconds};
 use crate::member_report::MemberReport;
-use crate::migration::SourceFault;
+use urd_api::migration::SourceFault;
 
 const LAG_SECONDS_MAX: i64 = 60;
 
