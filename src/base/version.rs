@@ -3,17 +3,17 @@
 //!
 //! # The protocol version
 //!
-//! Members are upgraded one by one, so a cluster runs two releases for a while. A [`Version`]
-//! covers all data that members exchange: frames, entries, store records and files. A release
-//! understands all versions of its [`VersionRange`].
+//! Members are upgraded one by one, so a cluster runs two adjacent releases for a while. A
+//! [`Version`] covers all data that members exchange: frames, entries, store records and files.
 //!
-//! - **On a connection**, two members use the highest version that both understand
-//!   (`urd_peer::PeerTransport`).
-//! - **The cluster version** is one that all members understand. It is replicated in the store
-//!   (`Members::version`). The leader proposes an entry that raises it once all members, learners
-//!   included, understand a higher version (`raft::upgrade`). It never decreases. From that entry
-//!   on, the cluster rejects members that do not understand it, because they would stop at the
-//!   first unknown entry.
+//! - **On a connection**, both members must understand the *floor*, which is the version of the
+//!   [previous release](PREVIOUS_RELEASE). An older peer is refused. So a member may propose, send
+//!   and write everything up to the floor without a check.
+//! - **The cluster version** is replicated in the store (`Members::version`), and never decreases.
+//!   It can be as low as [`FIRST`] in old data, and a new cluster begins below the floor too. The
+//!   leader raises it to the floor at once, and further when all members, learners included,
+//!   understand a higher version (`raft::upgrade`). From that entry on, the cluster refuses members
+//!   that do not understand it, because they would stop at the first unknown entry.
 //!
 //! Each version adds the following:
 //!
@@ -50,17 +50,18 @@
 //!
 //! 1. Add it to [`Feature`] with the version that it needs. The first feature after a release gets
 //!    a new version: increment [`SUPPORTED_VERSIONS`]`.highest`, and extend the list above.
-//! 2. Read it in every cluster version: decoding, applying and opening must not depend on the
-//!    cluster version.
-//! 3. Before *proposing or writing* it, check `members.version().has(Feature::X)` with the members
-//!    of the published view or the store. Until that is true, work without the feature, or reject
-//!    the client's request with an error that names the version. Code that applies entries must use
-//!    the members of the store, so that all members decide alike.
-//! 4. For frames and requests to one peer, check `PeerTransport::highest_version` instead. Every
-//!    version responds to unknown requests with an error.
-//! 5. An older release can open a directory with a new table. If that is harmful, for example
-//!    because it would ignore users and roles, change the checkpoint format too, because an older
-//!    release rejects an unknown format.
+//! 2. Decode and open it at every cluster version.
+//! 3. Before *proposing or writing* it, check `members.version().has(Feature::X)`. Until that is
+//!    true, work without the feature, or reject the client's request with an error that names the
+//!    version. For frames and requests to one peer, check the version of its connection instead.
+//!    Every version ignores unknown frames, and responds to unknown requests with an error.
+//! 4. If it changes the outcome of an existing kind of entry, check the store's version when
+//!    *applying* that entry, so that all members decide alike.
+//! 5. The previous release can open a directory with a new table. If that is harmful, change the
+//!    checkpoint format too, because it rejects an unknown format.
+//!
+//! When the floor reaches the feature's version, delete the checks of step 3. Those of step 4 stay,
+//! because an old log must give the same data whenever it is replayed.
 
 use std::fmt;
 
@@ -80,16 +81,16 @@ pub const NEWER: &str = "written by a newer version: start that one; delete noth
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Version(pub u8);
 
-/// The protocol version with which a new cluster starts, before its leader raises the cluster
-/// version.
+/// The version of the first release, and the cluster version of a store that records none.
 pub const FIRST: Version = Version(2);
 
-/// The highest protocol version of the previous release; update it at each release. When the leader
-/// raises the cluster version, it assumes this version for a voter that has never started. That
-/// voter is refused if it then starts with an older release.
+/// The highest protocol version of the previous release, which every peer must understand. It is
+/// raised after each release, as `CONTRIBUTING.md` describes.
 pub const PREVIOUS_RELEASE: Version = Version(14);
 
-pub const SUPPORTED_VERSIONS: VersionRange = VersionRange { lowest: FIRST, highest: Version(14) };
+/// The versions that this release uses on connections. It opens the data of all lower ones too.
+pub const SUPPORTED_VERSIONS: VersionRange =
+    VersionRange { lowest: PREVIOUS_RELEASE, highest: Version(14) };
 
 /// A feature that needs a minimum protocol version; see "How to add a feature" in the module's
 /// documentation.
@@ -202,7 +203,7 @@ impl fmt::Display for Version {
     }
 }
 
-/// The protocol versions that a release understands, both bounds included.
+/// A range of protocol versions, both bounds included.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct VersionRange {
     pub lowest: Version,
@@ -245,20 +246,5 @@ mod tests {
         assert_eq!(range(2, 3).common(range(3, 5)), Some(Version(3)));
         assert_eq!(range(2, 3).common(range(4, 5)), None);
         assert_eq!(range(4, 5).common(range(2, 3)), None);
-    }
-
-    #[test]
-    fn this_binary_understands_the_first_release_and_all_features() {
-        assert_eq!(SUPPORTED_VERSIONS.lowest, FIRST);
-        assert!(SUPPORTED_VERSIONS.highest.has(Feature::ClusterVersion));
-        assert!(SUPPORTED_VERSIONS.highest.has(Feature::Authentication));
-        assert!(SUPPORTED_VERSIONS.highest.has(Feature::Migration));
-        assert!(SUPPORTED_VERSIONS.highest.has(Feature::Downgrade));
-        assert!(SUPPORTED_VERSIONS.highest.has(Feature::BoundProposals));
-        assert!(SUPPORTED_VERSIONS.highest.has(Feature::AutoPromotion));
-        assert!(SUPPORTED_VERSIONS.highest.has(Feature::CompressedValues));
-        assert!(SUPPORTED_VERSIONS.highest.has(Feature::FileSnapshots));
-        assert!(!FIRST.has(Feature::ClusterVersion));
-        assert_eq!(SUPPORTED_VERSIONS.to_string(), "versions 2 to 14");
     }
 }

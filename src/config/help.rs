@@ -1,6 +1,6 @@
 //! The texts of `--help` and `--version`.
 
-use urd_base::version::{ETCD_VERSION, SUPPORTED_VERSIONS};
+use urd_base::version::{ETCD_VERSION, FIRST, SUPPORTED_VERSIONS, VersionRange};
 
 use super::flag::{Flag, FlagKind, HelpSection, Support};
 use super::table::FLAGS;
@@ -24,11 +24,12 @@ Variables set flags too: ETCD_DATA_DIR sets --data-dir. The command line takes p
 ";
 
 /// The text of `--version`. etcd's version comes first, because scripts use the third word of the
-/// first line with `Version`. The last line has the range of cluster versions that this release
-/// understands.
+/// first line with `Version`. `Peers` has the protocol versions that this release uses with other
+/// members, and `Cluster` the cluster versions whose data it opens.
 pub(super) fn version() -> String {
+    let stored = VersionRange { lowest: FIRST, ..SUPPORTED_VERSIONS };
     format!(
-        "etcd Version: {ETCD_VERSION}\nurd Version: {}\nCluster: {SUPPORTED_VERSIONS}\n",
+        "etcd Version: {ETCD_VERSION}\nurd Version: {}\nCluster: {stored}\nPeers: {SUPPORTED_VERSIONS}\n",
         env!("CARGO_PKG_VERSION")
     )
 }

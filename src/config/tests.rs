@@ -682,7 +682,7 @@ fn help_and_version_take_precedence() {
         let lines: Vec<_> = text.lines().collect();
         let ours = format!("urd Version: {}", env!("CARGO_PKG_VERSION"));
         let understood = "Cluster: versions 2 to 14";
-        assert_eq!(lines, ["etcd Version: 3.7.1", ours.as_str(), understood]);
+        assert_eq!(lines, ["etcd Version: 3.7.1", ours.as_str(), understood, "Peers: version 14"]);
     }
     config("--version=false");
     // As in Go, an error before them takes precedence.

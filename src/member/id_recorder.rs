@@ -4,10 +4,9 @@
 use urd_base::history::{ClusterHistory, DirectoryId, Origin, Timeline};
 use urd_base::ids::{Index, MemberId, Term};
 use urd_base::random::SplitMix64;
-use urd_base::version::Feature;
 use urd_store::command::Command;
 use urd_store::history::Identify;
-use urd_store::members::Members;
+use urd_store::members::{Member, Members, has_run};
 use urd_wal::disk::Disk;
 
 use crate::waiters::MemberDriver;
@@ -30,6 +29,7 @@ impl IdRecorder {
     pub(super) fn propose_missing_ids(
         &mut self,
         world: &impl World,
+        own_id: MemberId,
         driver: &mut MemberDriver<impl Disk>,
     ) {
         let term = driver.node().term();
@@ -39,21 +39,21 @@ impl IdRecorder {
         if !driver.node().leads() || self.last_proposed.is_some_and(is_pending) {
             return;
         }
-        let Some(request) = self.request_for_missing_ids(world, driver.members()) else { return };
+        let Some(request) = self.request_for_missing_ids(world, own_id, driver.members()) else {
+            return;
+        };
         if let Ok(index) = driver.propose_untracked(&Command::Identify(request)) {
             self.last_proposed = Some((term, index));
         }
     }
 
-    /// `None` if nothing is missing, or the cluster version is too low.
+    /// `None` if nothing is missing, or the log must wait for its id.
     fn request_for_missing_ids(
         &mut self,
         world: &impl World,
+        own_id: MemberId,
         members: &Members,
     ) -> Option<Identify> {
-        if !members.version().has(Feature::Histories) {
-            return None;
-        }
         let ids = members.iter().map(|member| MemberId(member.id));
         let recorded = &members.recorded().directory_ids;
         let new_disks: Vec<(MemberId, DirectoryId)> = ids
@@ -65,6 +65,18 @@ impl IdRecorder {
                 return None;
             }
             return Some(Identify::default().with_directory_ids(new_disks));
+        }
+        // After a revert, an absent member may know the log's former id. A new one would lock it out.
+        let is_absent = |member: &Member| {
+            has_run(member)
+                && member.id != own_id.0
+                && world.connection(MemberId(member.id)).is_none()
+        };
+        if world.knows_of_revert()
+            && world.known_log_id().is_none()
+            && members.iter().any(is_absent)
+        {
+            return None;
         }
         // The log has no id yet. The store may still have a history, if its data were restored from
         // a backup.

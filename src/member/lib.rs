@@ -360,7 +360,7 @@ impl<W: World> Member<W> {
         let Self { world, settings, driver, membership, upkeep, .. } = self;
         membership.fail_overdue_changes(now, world, settings);
         membership.raise_version(now, world, settings, driver);
-        self.id_recorder.propose_missing_ids(world, driver);
+        self.id_recorder.propose_missing_ids(world, settings.member, driver);
         upkeep.limit_retention(world, driver);
         if let Some(read) = driver.read_earlier_segment() {
             world.spawn(async move { MemberEvent::EarlierSegmentRead(read.await) });

@@ -76,7 +76,7 @@ impl ClientChange {
 
 impl Membership {
     pub(super) fn new(settings: &MemberSettings, connected: Arc<Members>) -> Self {
-        let upgrade = Upgrade::new(settings.upgrade_after);
+        let upgrade = Upgrade::new(settings.understands.lowest, settings.upgrade_after);
         Self { connected, upgrade, ..Self::default() }
     }
 
@@ -265,8 +265,7 @@ impl Membership {
         }
     }
 
-    /// On the leader, raises the cluster version once all members have supported a higher one for
-    /// `settings.upgrade_after`.
+    /// On the leader, raises the cluster version when that is [due](Upgrade::due_version).
     pub(super) fn raise_version(
         &mut self,
         now: Instant,
@@ -276,21 +275,17 @@ impl Membership {
     ) {
         if !driver.node().leads() {
             // Restart the wait: it counts only while this member leads.
-            self.upgrade = Upgrade::new(settings.upgrade_after);
+            self.upgrade = Upgrade::new(settings.understands.lowest, settings.upgrade_after);
             return;
         }
         let highest_version_of = |member: MemberId| {
             if member == settings.member {
-                Some(settings.understands)
+                Some(settings.understands.highest)
             } else {
-                world.connection(member)?.understands
+                Some(world.connection(member)?.understands)
             }
         };
-        let mut due_version = self.upgrade.due_version(now, driver.members(), highest_version_of);
-        if due_version.is_none() && world.comes_from_etcd() {
-            due_version = Upgrade::version_after_takeover(driver.members(), highest_version_of);
-        }
-        if let Some(version) = due_version
+        if let Some(version) = self.upgrade.due_version(now, driver.members(), highest_version_of)
             && driver.raise_version(version).is_ok()
         {
             tracing::info!(%version, "the members support a higher version: raising the cluster version");

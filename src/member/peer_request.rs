@@ -216,7 +216,7 @@ fn error_of_code(code: u8) -> Unavailable {
 }
 
 fn code_of_error(error: Unavailable) -> u8 {
-    // Errors with an unknown outcome are all sent as `TimedOut`: earlier releases have no other
+    // Errors with an unknown outcome are all sent as `TimedOut`: the protocol has no other
     // code for them.
     let error = if error.leaves_outcome_open() { Unavailable::TimedOut } else { error };
     let position = ERRORS_BY_CODE.iter().position(|other| *other == error);

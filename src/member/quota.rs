@@ -8,7 +8,7 @@
 //!
 //! The alarm is disarmed a margin below the quota: at least as much as the largest request needs.
 //! So the request that raised the alarm does not raise it again. The entry is a client's request to
-//! disarm, which every release understands.
+//! disarm.
 //!
 //! An alarm that a member finds at its start, although it has space, stays for a minute: scripts
 //! that restart a member look at its alarms then.

@@ -10,8 +10,7 @@ use std::io;
 use urd_engine::JobResult;
 use urd_wal::disk::{Disk, File};
 
-/// A start removes this file, like all others whose names begin with that of the manifest. Earlier
-/// releases do so, too.
+/// A start removes this file, like all others whose names begin with that of the manifest.
 const RESERVE_FILE: &str = "checkpoint.reserve";
 /// Space for a checkpoint, and for the rewrite of one file of the history.
 const BYTES_MAX: u64 = 128 << 20;

@@ -8,8 +8,8 @@
 //!
 //! Knowing a leader does not make a member's data current. So a starting member requests a read
 //! index, which covers everything that was committed before the start, and waits until it has
-//! applied that index. This needs no write, and every release responds to it. As in etcd, a member
-//! that has caught up once keeps its clients without a quorum, for serializable reads.
+//! applied that index. This needs no write. As in etcd, a member that has caught up once keeps
+//! its clients without a quorum, for serializable reads.
 
 use std::fmt;
 

@@ -4,15 +4,15 @@ use std::time::Duration;
 
 use urd_base::ids::MemberId;
 use urd_base::limits;
-use urd_base::version::Version;
+use urd_base::version::VersionRange;
 
 /// Settings, which do not change while a member runs.
 #[derive(Clone, Debug)]
 pub struct MemberSettings {
     pub member: MemberId,
     pub shards: usize,
-    /// The highest cluster version that this binary understands.
-    pub understands: Version,
+    /// The protocol versions that this binary uses with its peers.
+    pub understands: VersionRange,
     /// How long a request may take before it fails.
     pub request_timeout: Duration,
     /// How long a leader may be silent before a follower campaigns.
@@ -27,8 +27,8 @@ pub struct MemberSettings {
     /// Number of log entries after which a checkpoint begins (`--snapshot-count`).
     pub checkpoint_entries: u64,
     pub quota: Quota,
-    /// All members must have understood a higher cluster version for this long before the leader
-    /// raises it.
+    /// All members must have understood a version above the floor for this long before the leader
+    /// raises the cluster version to it.
     pub upgrade_after: Duration,
     /// An unpredictable number, from which a leader draws the history of a cluster that has none.
     /// It also staggers checkpoints.

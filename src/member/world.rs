@@ -194,15 +194,15 @@ pub struct CompletedLogWrite {
 pub struct PeerConnection {
     /// How long this member and the peer have been connected in both directions.
     pub age: Duration,
-    /// The highest cluster version that the peer understands; `None` if it has not reported one.
-    pub understands: Option<Version>,
+    /// The highest cluster version that the peer understands.
+    pub understands: Version,
     /// The peer's `--leader-priority`.
     pub priority: u32,
     /// The time since the peer has last responded to a ping.
     pub silence: Duration,
     /// A running average of the time that a ping takes.
     pub round_trip: Duration,
-    /// The peer's last report. `None` before the first one, and from an earlier release.
+    /// The peer's last report. `None` before the first one.
     pub condition: Option<Condition>,
 }
 
@@ -317,8 +317,8 @@ pub trait World: 'static {
     fn has_conflict_with(&self, _member: MemberId) -> bool {
         false
     }
-    /// Whether the cluster has taken over etcd's log for the first time, and it has no id yet.
-    fn comes_from_etcd(&self) -> bool {
+    /// Whether this member or a peer has been reverted to etcd.
+    fn knows_of_revert(&self) -> bool {
         false
     }
     /// The id under which any member knows this log. A store loses it when it is reverted to etcd.

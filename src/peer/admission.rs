@@ -7,7 +7,6 @@ use futures_lite::future::or;
 use urd_base::ids::{ClusterId, MemberId};
 use urd_base::limits;
 use urd_base::race::after;
-use urd_base::version::Feature;
 use urd_member::admission::{HandshakeIdentity, IdentityMismatch};
 
 use super::address::PeerEndpoint;
@@ -20,8 +19,7 @@ use super::remote::{RemotePeer, RemotePeers, Standing};
 const NON_MEMBER_CONNECTIONS_MAX: usize = 64;
 /// Limits the peers that are not in this member's list.
 const UNLISTED_PEERS_MAX: usize = 32;
-/// How long a new process waits while this member asks who is at the recorded address. Earlier
-/// releases give up after 3 s.
+/// How long a new process waits while this member asks who is at the recorded address.
 const ADDRESS_CHECK_TIMEOUT: Duration = Duration::from_millis(1500);
 /// The longest wait with slow name lookups. It spans a resolver's usual 5 s for a dead
 /// name server.
@@ -47,45 +45,41 @@ impl RemotePeers {
         stream: &mut FrameStream,
     ) -> Result<Caller, Refused> {
         self.check_cluster(hello)?;
+        // This precedes the identities, so that a peer that knows no such frame can read the remedy.
+        self.shared
+            .check_versions(hello.from, hello.supported_versions)
+            .map_err(|text| (RefusalReason::Version, text))?;
         if !hello.is_from_member() {
             return self.check_hello(hello).map(|()| Caller::NonMember);
         }
-        let introduction = self.exchange_identities(hello, stream).await;
+        let introduction = self.exchange_identities(stream).await;
         let (process, identity) =
             introduction.map_err(|broken| (RefusalReason::Malformed, broken.to_string()))?;
-        if identity.is_none() {
-            self.check_hello(hello)?;
-        }
         // A clone is refused before its identity is judged, so that it leaves no trace.
         let mut is_at_recorded_address = false;
         if hello.from == self.shared.options.member {
             // A wrong peer URL, such as one with `localhost`, may have led this member to itself.
             self.check_hello(hello)?;
-            return Err(self.refuse_clone(hello.from, process, identity.as_ref()));
+            return Err(self.refuse_clone(hello.from, process, &identity));
         }
         if let Some(peer) = self.get(hello.from) {
             if !self.counts_as(&peer, process).await {
-                return Err(self.refuse_clone(peer.id, process, identity.as_ref()));
+                return Err(self.refuse_clone(peer.id, process, &identity));
             }
             is_at_recorded_address = peer.occupant.borrow().is_at_recorded_address;
         }
-        if let Some(identity) = &identity {
-            self.shared.records.meet(hello.from, identity, is_at_recorded_address);
-        }
-        let identity = identity.unwrap_or_default();
+        self.shared.records.meet(hello.from, &identity, is_at_recorded_address);
         let comparison = self.shared.compare_identity(hello.from, &identity);
         // Check the membership only if the raft logs agree, as they do if just one of the two has a
         // new disk. A member with another log must not be refused as removed: it would stop, and
         // its data would seem worthless.
         if matches!(comparison, Ok(()) | Err(IdentityMismatch::Disk { .. })) {
             self.check_hello(hello)?;
-            if self.get(hello.from).is_none() && !self.may_have_missed(hello, &identity) {
+            if self.get(hello.from).is_none() && !self.may_have_missed(&identity) {
                 let text = format!("member {} is not known here", hello.from);
                 return Err((RefusalReason::Unknown, text));
             }
         }
-        // Refuse only this connection: in an earlier release, the process may be a second one with
-        // the member's id.
         comparison.map_err(|mismatch| {
             (RefusalReason::History, self.shared.report_mismatch(hello.from, mismatch))
         })?;
@@ -94,45 +88,31 @@ impl RemotePeers {
             self.add(hello.from, Vec::new(), Standing::Unlisted)
         });
         if !self.counts_as(&peer, process).await {
-            return Err(self.refuse_clone(peer.id, process, Some(&identity)));
+            return Err(self.refuse_clone(peer.id, process, &identity));
         }
         peer.record_disk(&self.shared, &identity).await;
         Ok(Caller::Member(peer, process))
     }
 
-    /// Sends this member's identity, and reads the dialling member's process id and identity, if
-    /// its release sends them.
+    /// Sends this member's identity, and reads the dialling member's process id and identity.
     async fn exchange_identities(
         &self,
-        hello: &Hello,
         (reader, writer): &mut FrameStream,
-    ) -> Result<(ProcessId, Option<HandshakeIdentity>), BrokenConnection> {
-        let mut process = ProcessId::UNKNOWN;
-        if !self.shares_feature(hello, Feature::Histories) {
-            return Ok((process, None));
-        }
+    ) -> Result<(ProcessId, HandshakeIdentity), BrokenConnection> {
         let timeout = self.shared.options.handshake_timeout();
         writer
             .write_frame(PeerFrameKind::HandshakeIdentity, &self.shared.encode_identity(), timeout)
             .await?;
         reader.body_bytes_max = limits::UNKNOWN_PEER_REQUEST_BYTES_MAX;
-        let mut frame = reader.read_frame_within(timeout).await?;
-        if let (PeerFrameKind::Process, body) = &frame {
-            process = frame::decode_process(body)?;
-            frame = reader.read_frame_within(timeout).await?;
-        }
-        match frame {
-            (PeerFrameKind::HandshakeIdentity, body) => {
-                Ok((process, Some(frame::decode_identity(&body)?)))
-            }
-            _ => Err(BrokenConnection::unexpected_frame()),
-        }
-    }
-
-    pub(super) fn shares_feature(&self, hello: &Hello, feature: Feature) -> bool {
-        let common_version =
-            self.shared.options.supported_versions.common(hello.supported_versions);
-        common_version.is_some_and(|version| version.has(feature))
+        let (PeerFrameKind::Process, body) = reader.read_frame_within(timeout).await? else {
+            return Err(BrokenConnection::unexpected_frame());
+        };
+        let process = frame::decode_process(&body)?;
+        let (PeerFrameKind::HandshakeIdentity, body) = reader.read_frame_within(timeout).await?
+        else {
+            return Err(BrokenConnection::unexpected_frame());
+        };
+        Ok((process, frame::decode_identity(&body)?))
     }
 
     /// Finds out whether `process` counts as `peer`.
@@ -164,11 +144,9 @@ impl RemotePeers {
         &self,
         member: MemberId,
         process: ProcessId,
-        identity: Option<&HandshakeIdentity>,
+        identity: &HandshakeIdentity,
     ) -> Refused {
-        if let Some(identity) =
-            identity.filter(|identity| self.shared.compare_identity(member, identity).is_ok())
-        {
+        if self.shared.compare_identity(member, identity).is_ok() {
             self.shared.vote_floor.raise(identity.nonces.applied, self.shared.host.now());
         }
         let text = format!(
@@ -206,16 +184,14 @@ impl RemotePeers {
         }
     }
 
-    /// Whether the unknown sender of `hello` may have been added by an entry that this member
+    /// Whether the unknown sender of `identity` may have been added by an entry that this member
     /// lacks. The sender may then need this member's vote, or be its leader. With a listed leader
     /// there is no such need: that leader will send the entry.
-    fn may_have_missed(&self, hello: &Hello, identity: &HandshakeIdentity) -> bool {
+    fn may_have_missed(&self, identity: &HandshakeIdentity) -> bool {
         let own_id = self.shared.options.member;
         let is_listed = |id| id == own_id || self.get(id).is_some_and(|peer| peer.is_listed());
         let unlisted_peers = self.by_id.borrow().values().filter(|peer| !peer.is_listed()).count();
-        // Without an address, only callbacks reach the sender.
-        self.shares_feature(hello, Feature::Callbacks)
-            && !self.shared.options.skips_raft_connections
+        !self.shared.options.skips_raft_connections
             && identity.nonces.applied > self.shared.records.handshake_identity().nonces.applied
             && !self.shared.handler.leader().is_some_and(is_listed)
             && unlisted_peers < UNLISTED_PEERS_MAX
@@ -242,8 +218,7 @@ impl RemotePeers {
         Ok(())
     }
 
-    /// Checks the ids and the versions of a process of this cluster, or of one that is not a
-    /// member.
+    /// Checks the ids of a process of this cluster, or of one that is not a member.
     fn check_hello(&self, hello: &Hello) -> Result<(), Refused> {
         let own_id = self.shared.options.member;
         // Check the sender's removal before the addressee's id (`hello.to`). A removed member must
@@ -253,9 +228,6 @@ impl RemotePeers {
             let text = format!("member {} was removed from the cluster", hello.from);
             return Err((RefusalReason::Removed, text));
         }
-        self.shared
-            .check_versions(hello.from, hello.supported_versions)
-            .map_err(|text| (RefusalReason::Version, text))?;
         // The addressee 0 means whichever member listens at this address.
         if hello.to != MemberId(0) && hello.to != own_id {
             let text = format!("this is member {own_id}, not {}", hello.to);

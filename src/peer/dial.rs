@@ -11,7 +11,7 @@ use futures_util::stream::FuturesUnordered;
 use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, ServerConfig};
 use urd_client::http1::Tunnel;
-use urd_client::tls::{self, MaybeTlsStream, TlsIdentity};
+use urd_client::tls::{MaybeTlsStream, TlsIdentity};
 
 use super::address::{PeerAddress, PeerEndpoint};
 use super::host::{ByteStream, PeerHost};
@@ -37,29 +37,13 @@ pub(super) struct Dialler<'a> {
 
 impl Dialler<'_> {
     /// Connects to `address`, with TLS if the address requires it.
-    ///
-    /// The first release accepted `https://` in peer URLs, but did not encrypt. So that such a
-    /// cluster can be upgraded, a member without any certificate file for peers connects without
-    /// TLS if the peer does not support TLS.
     pub(super) async fn connect(self, address: &PeerAddress) -> io::Result<DialledStream> {
         let stream = self.connect_socket(address).await?;
         if !address.is_encrypted {
             return Ok(MaybeTlsStream::Plain(stream));
         }
         let identity = self.identity.ok_or_else(|| io::Error::other("TLS is not set up here"))?;
-        match self.start_tls(stream, address, identity).await {
-            Err(error)
-                if identity.settings().files().next().is_none() && is_without_tls(&error) =>
-            {
-                tracing::warn!(
-                    %address,
-                    "connected to a member without TLS, though its peer URL says https: configure \
-                     TLS, or correct the URL with `member update`"
-                );
-                Ok(MaybeTlsStream::Plain(self.connect_socket(address).await?))
-            }
-            encrypted => encrypted,
-        }
+        self.start_tls(stream, address, identity).await
     }
 
     /// Connects directly, or else through the forward proxy. Machines often have a proxy for other
@@ -173,17 +157,6 @@ async fn request_tunnel(stream: &mut impl ByteStream, tunnel: &Tunnel) -> io::Re
 
 fn timed_out(text: &str) -> io::Error {
     io::Error::new(io::ErrorKind::TimedOut, text)
-}
-
-/// Whether a TLS handshake failed because the peer does not support TLS: it has sent other bytes,
-/// or closed the connection.
-fn is_without_tls(error: &io::Error) -> bool {
-    match tls::TlsFailure::of(error) {
-        Some(tls::TlsFailure(cause)) => matches!(cause, rustls::Error::InvalidMessage(_)),
-        None => {
-            matches!(error.kind(), io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset)
-        }
-    }
 }
 
 /// Completes the TLS handshake of a member or an HTTP client on a peer address. The caller limits

@@ -4,7 +4,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use prost::Enumeration;
 use thiserror::Error;
 use urd_base::ids::{ClusterId, MemberId};
-use urd_base::version::{self, Version, VersionRange};
+use urd_base::version::{Version, VersionRange};
 use urd_member::admission::HandshakeIdentity;
 use urd_member::condition::Condition;
 
@@ -89,12 +89,10 @@ pub(super) enum ConnectionPurpose {
 }
 
 /// Appends a HELLO, the first frame of a connection. Its body has the sender's lowest protocol
-/// version.
+/// version, and spare bytes of its head have the highest.
 pub(super) fn put_hello(out: &mut Vec<u8>, hello: &Hello) {
     let frame_start = out.len();
     put(out, PeerFrameKind::Hello, |out| hello.encode(out));
-    // The highest version goes into spare bytes of the head, because the first release refuses a
-    // longer body.
     let Version(highest) = hello.supported_versions.highest;
     out[frame_start + HIGHEST_VERSION_OFFSET..][..2].copy_from_slice(&[highest, !highest]);
 }
@@ -112,8 +110,7 @@ pub(super) struct Hello {
     pub(super) purpose: ConnectionPurpose,
 }
 
-/// Size of a HELLO frame's body. It cannot grow while peers may run the first protocol version,
-/// which refuses longer bodies.
+/// Size of a HELLO frame's body. Extra bytes are ignored.
 pub(super) const HELLO_BYTES: usize = 40;
 
 impl Hello {
@@ -172,10 +169,7 @@ pub(super) fn encode_outcome(outcome: &Result<(), String>) -> Vec<u8> {
     }
 }
 
-/// The leader priority that is assumed for a peer whose release sends none.
-pub(super) const PRIORITY_DEFAULT: u32 = 1;
-
-/// The body of a WELCOME frame, which accepts a connection. Peers of the first version ignore it.
+/// The body of a WELCOME frame, which accepts a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Welcome {
     pub(super) supported_versions: VersionRange,
@@ -183,6 +177,8 @@ pub(super) struct Welcome {
     pub(super) leader_priority: u32,
     pub(super) process: ProcessId,
 }
+
+const WELCOME_BYTES: usize = 14;
 
 impl Welcome {
     pub(super) fn encode(self) -> Vec<u8> {
@@ -193,20 +189,19 @@ impl Welcome {
         body
     }
 
-    /// An empty body means only the first version, and a missing priority is the default. Extra
-    /// bytes are ignored, so that later releases can add fields.
+    /// Extra bytes are ignored, so that later releases can add fields.
     pub(super) fn decode(mut body: &[u8]) -> Result<Self, MalformedFrame> {
-        let supported_versions = match body {
-            [] => VersionRange { lowest: version::FIRST, highest: version::FIRST },
-            [lowest, highest, ..] if lowest <= highest => {
-                VersionRange { lowest: Version(body.get_u8()), highest: Version(body.get_u8()) }
-            }
-            _ => return Err(MalformedFrame::Body("a welcome without versions")),
-        };
+        if body.len() < WELCOME_BYTES {
+            return Err(MalformedFrame::Body("a welcome that is truncated"));
+        }
+        let (lowest, highest) = (Version(body.get_u8()), Version(body.get_u8()));
+        if lowest > highest {
+            return Err(MalformedFrame::Body("a welcome with damaged versions"));
+        }
         Ok(Self {
-            supported_versions,
-            leader_priority: body.try_get_u32_le().unwrap_or(PRIORITY_DEFAULT),
-            process: body.try_get_u64_le().map_or(ProcessId::UNKNOWN, ProcessId),
+            supported_versions: VersionRange { lowest, highest },
+            leader_priority: body.get_u32_le(),
+            process: ProcessId(body.get_u64_le()),
         })
     }
 }
@@ -277,7 +272,7 @@ impl RequestOrResponse {
 pub(super) struct PeerDeframer {
     received: BytesMut,
     /// The peer's highest protocol version and a check byte, if the last frame was a HELLO. Zeros
-    /// after any other frame, and if the peer runs the first release.
+    /// after any other frame.
     highest_version_bytes: [u8; 2],
 }
 
@@ -419,11 +414,11 @@ mod tests {
         assert_eq!(deframer.next_frame(100), Ok(None));
     }
 
-    /// The first release can read our HELLO, and we can read its frames.
     #[test]
-    fn the_first_release_understands_the_handshake() {
+    fn the_handshake_has_the_versions_of_both_sides() {
+        let supported_versions = VersionRange { lowest: Version(14), highest: Version(15) };
         let hello = Hello {
-            supported_versions: SUPPORTED_VERSIONS,
+            supported_versions,
             cluster: ClusterId(7),
             from: MemberId(1),
             to: MemberId(2),
@@ -431,43 +426,24 @@ mod tests {
         };
         let mut wire = Vec::new();
         put_hello(&mut wire, &hello);
-        // The first release refuses a longer body and any version but 2. It ignores three bytes of
-        // the head.
-        assert_eq!(wire.len(), HEAD_BYTES + 40);
-        assert_eq!(wire[HEAD_BYTES..][8..12], [2, 0, 0, 0]);
+        assert_eq!(wire[5..7], [15, !15]);
+        assert_eq!(wire[HEAD_BYTES..][8..12], [14, 0, 0, 0]);
         let mut deframer = PeerDeframer::default();
         deframer.extend(&wire);
         let (_, body) = deframer.next_frame(HELLO_BYTES).unwrap().unwrap();
         assert_eq!(Hello::decode(deframer.highest_version_bytes(), &body), Ok(hello));
-
-        let first = VersionRange { lowest: version::FIRST, highest: version::FIRST };
-        assert_eq!(Hello::decode([0; 2], &body).unwrap().supported_versions, first);
         let [highest, inverted] = deframer.highest_version_bytes();
         assert!(Hello::decode([highest ^ 64, inverted], &body).is_err());
-        let of_first = Welcome {
-            supported_versions: first,
-            leader_priority: PRIORITY_DEFAULT,
-            process: ProcessId::UNKNOWN,
-        };
-        assert_eq!(Welcome::decode(b""), Ok(of_first));
-        let welcome = Welcome {
-            supported_versions: SUPPORTED_VERSIONS,
-            leader_priority: 7,
-            process: ProcessId(9),
-        };
+
+        let welcome = Welcome { supported_versions, leader_priority: 7, process: ProcessId(9) };
         let mut body = welcome.encode();
-        assert_eq!(
-            body[..6],
-            [SUPPORTED_VERSIONS.lowest.0, SUPPORTED_VERSIONS.highest.0, 7, 0, 0, 0]
-        );
-        assert_eq!(
-            Welcome::decode(&body[..2]),
-            Ok(Welcome { supported_versions: SUPPORTED_VERSIONS, ..of_first })
-        );
+        assert_eq!(body, [14, 15, 7, 0, 0, 0, 9, 0, 0, 0, 0, 0, 0, 0]);
+        assert!((0..body.len()).all(|cut| Welcome::decode(&body[..cut]).is_err()));
         assert_eq!(Welcome::decode(&body), Ok(welcome));
         body.extend(b"of a later version");
         assert_eq!(Welcome::decode(&body), Ok(welcome));
-        assert!(Welcome::decode(&[3]).is_err() && Welcome::decode(&[3, 2]).is_err());
+        body.swap(0, 1);
+        assert!(Welcome::decode(&body).is_err());
     }
 
     #[test]

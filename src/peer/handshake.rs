@@ -68,8 +68,7 @@ impl From<ConnectionEnd> for RequestError {
 /// The listening side's part of a handshake.
 pub(super) struct HandshakeReply {
     pub(super) stream: FrameStream,
-    /// `None` if the peer runs an earlier release or has refused at once, or if the dialling side
-    /// is not a member.
+    /// `None` if the peer has refused at once, or if the dialling side is not a member.
     pub(super) handshake_identity: Option<HandshakeIdentity>,
     pub(super) verdict: Result<Welcome, PeerRefusal>,
 }
@@ -126,26 +125,14 @@ impl Dialler<'_> {
                 text: format!("{address}: {broken}"),
             })
         };
-        let no_upgrade = |status| ConnectionEnd::NoUpgrade { address: address.to_string(), status };
-        let exchange = |stream| greeting.exchange(stream, address.to_string(), self.timeout);
         let (mut stream, needs_upgrade) = self.open(address).await.map_err(broken)?;
-        if !needs_upgrade {
-            return exchange(stream).await.map_err(broken);
+        if needs_upgrade {
+            let status = self.upgrade(&mut stream, address).await.map_err(broken)?;
+            if status != SWITCHING_PROTOCOLS {
+                return Err(ConnectionEnd::NoUpgrade { address: address.to_string(), status });
+            }
         }
-        let status = match self.upgrade(&mut stream, address).await {
-            Ok(SWITCHING_PROTOCOLS) => return exchange(stream).await.map_err(broken),
-            Ok(status) if upgrade::is_caused_by_proxy(status) => return Err(no_upgrade(status)),
-            Err(silent @ BrokenConnection::Silent(_)) => return Err(broken(silent)),
-            other => other.ok(),
-        };
-        drop(stream);
-        // An earlier release responds with an error or closes the connection. It expects frames
-        // from the first byte.
-        let (stream, _) = self.open(address).await.map_err(broken)?;
-        exchange(stream).await.map_err(|error| match status {
-            Some(status) => no_upgrade(status),
-            None => broken(error),
-        })
+        greeting.exchange(stream, address.to_string(), self.timeout).await.map_err(broken)
     }
 
     /// Connects to the first of `addresses` that accepts `hello`, as a process that is not a

@@ -7,7 +7,6 @@ use futures_lite::future::or;
 use urd_base::ids::MemberId;
 use urd_base::limits;
 use urd_base::race::after;
-use urd_base::version::Feature;
 use urd_member::admission::HandshakeIdentity;
 
 use super::admission::{Caller, Refused};
@@ -114,8 +113,7 @@ impl RemotePeers {
     ) -> Result<(), BrokenConnection> {
         let TransportOptions { supported_versions, leader_priority, stall_max, .. } =
             self.shared.options;
-        let welcome =
-            Welcome { supported_versions, leader_priority, process: self.process_id_for(hello) };
+        let welcome = Welcome { supported_versions, leader_priority, process: self.shared.process };
         writer.write_frame(PeerFrameKind::Welcome, &welcome.encode(), stall_max).await?;
         let replies = ReplyQueue::new(hello.is_from_member());
         let _connection_guard = replies.connection_alive.subscribe();
@@ -145,15 +143,6 @@ impl RemotePeers {
         }
     }
 
-    /// The process id for a WELCOME. A peer gets it either in both directions or in neither.
-    fn process_id_for(&self, hello: &Hello) -> ProcessId {
-        if self.shares_feature(hello, Feature::Histories) {
-            self.shared.process
-        } else {
-            ProcessId::UNKNOWN
-        }
-    }
-
     /// Serves a member's connection for raft messages or requests.
     async fn serve_member(
         &self,
@@ -167,12 +156,8 @@ impl RemotePeers {
         if is_control {
             peer.liveness.record_incoming_connection(self.shared.host.now());
         }
-        if self.shares_feature(hello, Feature::Callbacks) {
-            peer.callbacks.add_channel(replies);
-        }
-        if hello.purpose != ConnectionPurpose::Request
-            && self.shares_feature(hello, Feature::DirectResponses)
-        {
+        peer.callbacks.add_channel(replies);
+        if hello.purpose != ConnectionPurpose::Request {
             let newest = if is_control { &peer.control_replies } else { &peer.bulk_replies };
             newest.replace(Rc::downgrade(replies));
         }

@@ -17,10 +17,8 @@ const CLONES_MAX: usize = 16;
 pub(super) struct ProcessId(pub(super) u64);
 
 impl ProcessId {
-    /// Represents all processes of releases that send no id.
-    pub(super) const UNKNOWN: Self = Self(0);
-
     pub(super) fn from_seed(seed: u64) -> Self {
+        // The protocol reserves 0.
         Self(SplitMix64::new(seed).draw().max(1))
     }
 }
@@ -78,11 +76,9 @@ impl Occupant {
     }
 
     fn remember_clone(&mut self, process: ProcessId) {
-        if process != ProcessId::UNKNOWN {
-            self.clones.retain(|clone| *clone != process);
-            self.clones.push_front(process);
-            self.clones.truncate(CLONES_MAX);
-        }
+        self.clones.retain(|clone| *clone != process);
+        self.clones.push_front(process);
+        self.clones.truncate(CLONES_MAX);
     }
 }
 

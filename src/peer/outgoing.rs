@@ -6,7 +6,6 @@ use std::time::Duration;
 use futures_lite::future::or;
 use urd_base::ids::MemberId;
 use urd_base::limits;
-use urd_base::version::Feature;
 use urd_member::condition::Condition;
 
 use super::address::PeerAddress;
@@ -352,14 +351,13 @@ impl RemotePeer {
         sent_condition: &mut Option<Condition>,
         out: &mut Vec<u8>,
     ) {
-        if self.is_own_identity_unsent.take() && self.supports(Feature::Histories) {
+        if self.is_own_identity_unsent.take() {
             frame::put(out, PeerFrameKind::HandshakeIdentity, |out| {
                 out.extend(shared.encode_identity())
             });
         }
         if let Some(condition) = shared.condition.get()
             && sent_condition.replace(condition) != Some(condition)
-            && self.supports(Feature::Histories)
         {
             frame::put(out, PeerFrameKind::Condition, |out| condition.encode(out));
         }

@@ -12,7 +12,7 @@ use tokio::sync::Notify;
 use urd_base::ids::MemberId;
 use urd_base::link::LinkFailure;
 use urd_base::traffic::PeerTraffic;
-use urd_base::version::{Feature, VersionRange};
+use urd_base::version::VersionRange;
 use urd_member::admission::{HandshakeIdentity, IdentityMismatch};
 use urd_member::raft::message;
 
@@ -45,7 +45,7 @@ pub(super) struct RemotePeer {
     pub(super) addresses: RefCell<Vec<PeerAddress>>,
     pub(super) control_queue: MessageQueue,
     pub(super) bulk_queue: MessageQueue,
-    /// The way back on the newest connections from the peer, if it takes raft's responses there.
+    /// The way back on the newest connections from the peer, for raft's responses.
     pub(super) control_replies: RefCell<Weak<ReplyQueue>>,
     pub(super) bulk_replies: RefCell<Weak<ReplyQueue>>,
     /// From when a ping joins the next frames of the control connection.
@@ -132,15 +132,6 @@ impl RemotePeer {
 
     pub(super) fn check_occupant(&self, process: ProcessId) -> Result<(), BrokenConnection> {
         if self.occupant.borrow().is(process) { Ok(()) } else { Err(BrokenConnection::Replaced) }
-    }
-
-    pub(super) fn can_resume_snapshot(&self) -> bool {
-        self.supports(Feature::FileSnapshots)
-    }
-
-    /// Whether the peer's release has `feature`. False before the first handshake.
-    pub(super) fn supports(&self, feature: Feature) -> bool {
-        self.supported_versions.get().is_some_and(|range| range.highest.has(feature))
     }
 
     /// Queues a raft message, or drops it if the queue is full. Returns false only if it dropped a

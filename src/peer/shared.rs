@@ -2,10 +2,10 @@
 //! understand.
 //!
 //! Each side of a new connection sends the versions that it understands, in the HELLO or the
-//! WELCOME. The first release ignores them there. So both sides know the highest common version
-//! without another round trip. A peer that does not understand the cluster version is refused, and
-//! its connections are closed when the cluster version is raised: the peer would stop at the first
-//! entry that it does not know.
+//! WELCOME, so both know the highest common version without another round trip. A peer that is
+//! older than the previous release is refused. So is one that does not understand the cluster
+//! version, and its connections are closed when that is raised: it would stop at the first entry
+//! that it does not know.
 
 use std::cell::{Cell, RefCell};
 use std::pin::Pin;
@@ -27,7 +27,7 @@ use super::address::PeerAddress;
 use super::dial::Dialler;
 use super::error::PeerRefusal;
 use super::error_log::LoggedErrors;
-use super::frame::{self, ConnectionPurpose, Hello, PRIORITY_DEFAULT, PeerFrameKind};
+use super::frame::{self, ConnectionPurpose, Hello, PeerFrameKind};
 use super::host::PeerHost;
 use super::occupant::ProcessId;
 use super::records::DirectoryRecords;
@@ -51,7 +51,7 @@ pub struct TransportOptions {
     /// 0 in a process that is not a member yet. It refuses members, and serves requests of others
     /// like itself.
     pub member: MemberId,
-    /// The cluster versions that this release understands: [`SUPPORTED_VERSIONS`], except in tests.
+    /// The protocol versions that this release uses: [`SUPPORTED_VERSIONS`], except in tests.
     pub supported_versions: VersionRange,
     /// This member's `--leader-priority`, which it sends to each peer that connects.
     pub leader_priority: u32,
@@ -86,7 +86,7 @@ impl TransportOptions {
             cluster,
             member,
             supported_versions: SUPPORTED_VERSIONS,
-            leader_priority: PRIORITY_DEFAULT,
+            leader_priority: 1,
             skips_raft_connections: false,
             seed,
             ping_interval: PING_INTERVAL_MAX.min(election_timeout / 4),
@@ -229,7 +229,6 @@ impl TransportState {
     }
 
     /// The frames with this member's process id and identity, for a peer that has sent its own.
-    /// Version 12 ignores the first.
     pub(super) fn introduction(&self) -> Vec<u8> {
         let mut out = Vec::new();
         frame::put(&mut out, PeerFrameKind::Process, |out| {
@@ -303,6 +302,12 @@ impl TransportState {
             MemberId(0) => "the connecting program".to_owned(),
             peer => format!("the binary of member {peer}"),
         };
+        if theirs.highest < ours.lowest {
+            return Err(format!(
+                "{program} understands {theirs}, which is too old for this release ({ours}): upgrade all members one release at \
+                 a time, or stop all of them and start the new release on their data. See docs/operating/upgrade.md"
+            ));
+        }
         if theirs.highest < required {
             return Err(format!(
                 "the cluster has version {required}, and {program} understands {theirs}: start a newer release there, and keep \

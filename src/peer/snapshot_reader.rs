@@ -36,8 +36,6 @@ struct SnapshotConnection {
     next_chunk_index: u64,
     /// The body of the acknowledgement that the last chunk on this connection still needs.
     owed_ack: Option<Vec<u8>>,
-    /// False if the sender runs an earlier release, which accepts no receipts on this connection.
-    sends_receipts: bool,
 }
 
 /// Sender and header of the newest incoming snapshot, and a channel that passes a reconnect to its
@@ -60,9 +58,7 @@ impl SnapshotConnection {
             if let Some(frame) = frame.await? {
                 return Ok(frame);
             }
-            if self.sends_receipts {
-                self.writer.write_frame(PeerFrameKind::Pong, &[], limits::PEER_STALL_MAX).await?;
-            }
+            self.writer.write_frame(PeerFrameKind::Pong, &[], limits::PEER_STALL_MAX).await?;
         }
     }
 
@@ -89,7 +85,6 @@ pub struct SnapshotReader {
     /// New connections on which the sender resumes the transfer. The channel is closed when another
     /// transfer begins.
     new_connections: mpsc::Receiver<SnapshotConnection>,
-    can_resume_snapshot: bool,
     traffic: Rc<RefCell<PeerTraffic>>,
     transfer: CountedTransfer,
     /// The number of chunks that [`next`](Self::next) has returned.
@@ -171,9 +166,6 @@ impl SnapshotReader {
         &mut self,
         broken: BrokenConnection,
     ) -> Result<Option<SnapshotConnection>, SnapshotError> {
-        if !self.can_resume_snapshot {
-            return Err(broken.into());
-        }
         tracing::info!(
             chunks = self.chunks_received,
             "a snapshot transfer was interrupted, waiting for the sender: {broken}"
@@ -186,15 +178,15 @@ impl SnapshotReader {
     /// Runs `work` after the last chunk, and keeps the sender from timing out meanwhile.
     pub async fn keep_alive_during<T>(&self, work: impl Future<Output = T>) -> T {
         let mut work = std::pin::pin!(work);
-        let mut takes_receipts = self.connection.sends_receipts;
         let deadline = self.host.now() + KEEP_ALIVE_MAX;
-        while takes_receipts && self.host.now() < deadline {
+        while self.host.now() < deadline {
             if let Some(result) = self.host.within(KEEP_ALIVE_INTERVAL, &mut work).await {
                 return result;
             }
             let writer = &self.connection.writer;
-            takes_receipts =
-                writer.write_frame(PeerFrameKind::Pong, &[], limits::PEER_STALL_MAX).await.is_ok();
+            if writer.write_frame(PeerFrameKind::Pong, &[], limits::PEER_STALL_MAX).await.is_err() {
+                break;
+            }
         }
         work.await
     }

@@ -88,8 +88,7 @@ impl<'a> SnapshotSender<'a> {
     }
 
     /// Sends the unanswered frames, and returns the response to the oldest. If the connection
-    /// breaks, reconnects with backoff and sends that frame again, provided that the peer's release
-    /// can resume a transfer.
+    /// breaks, reconnects with backoff and sends that frame again.
     async fn exchange(&mut self) -> Result<Bytes, SnapshotError> {
         let (expected, timeout) = match self.unanswered[0].0 {
             PeerFrameKind::End => (PeerFrameKind::Outcome, PEER_INSTALL_TIMEOUT),
@@ -126,9 +125,6 @@ impl<'a> SnapshotSender<'a> {
                     Err(broken) => broken,
                 },
             };
-            if !self.peer.can_resume_snapshot() {
-                return Err(broken.into());
-            }
             tracing::info!(
                 to = %self.peer.id,
                 chunks = self.acknowledged_chunks,

@@ -20,8 +20,9 @@ use urd_runtime::{self as runtime, Executor, Task, TcpListener};
 
 use super::connection::{BrokenConnection, PeerFrameReader, PeerFrameWriter, split_stream};
 use super::dial::Dialler;
-use super::frame::{self, ConnectionPurpose, Hello, PeerFrameKind};
+use super::frame::{self, ConnectionPurpose, Hello, PeerFrameKind, Welcome};
 use super::occupant::ProcessId;
+use super::upgrade;
 use super::{
     DirectoryRecorded, DirectoryRecords, Handler, Peer, PeerAddress, PeerEndpoint, PeerHost,
     PeerRefusal, PeerTransport, RefusalReason, RequestError, ResponseFuture, RuntimeHost,
@@ -329,12 +330,19 @@ fn heartbeats_overtake_entries_that_the_peer_does_not_read() {
             loop {
                 let stream = listener.accept().await.unwrap().bind_to_executor();
                 let (mut reader, writer) = split_stream(&host(), Box::new(stream), 1 << 20);
-                // Like an earlier release, it knows no HTTP upgrade.
-                let Ok((_, hello)) = reader.read_frame(PATIENCE).await else { continue };
-                let mut out = Vec::new();
-                frame::put(&mut out, PeerFrameKind::Welcome, |_| {});
-                writer.write(&out, PATIENCE).await.unwrap();
-                if Hello::decode([0; 2], &hello).unwrap().purpose != ConnectionPurpose::Control {
+                reader.read_preamble(PATIENCE, upgrade::parse_opening).await.unwrap();
+                writer.write(upgrade::ACCEPTED, PATIENCE).await.unwrap();
+                let hello = reader.read_hello(PATIENCE).await.unwrap().unwrap();
+                let welcome = Welcome {
+                    supported_versions: SUPPORTED_VERSIONS,
+                    leader_priority: 1,
+                    process: ProcessId(2),
+                };
+                writer
+                    .write_frame(PeerFrameKind::Welcome, &welcome.encode(), PATIENCE)
+                    .await
+                    .unwrap();
+                if hello.purpose != ConnectionPurpose::Control {
                     idle.push((reader, writer));
                     continue;
                 }
@@ -409,11 +417,6 @@ fn a_refused_member_gets_the_reason() {
                 RefusalReason::Removed,
                 "member 5 was removed",
             ),
-            (
-                Hello { from: MemberId(5), supported_versions: only(99), ..good },
-                RefusalReason::Removed,
-                "member 5 was removed",
-            ),
             (Hello { from: MemberId(0), ..good }, RefusalReason::NotAllowed, "only members may"),
         ];
         for (hello, reason, text) in cases {
@@ -436,30 +439,64 @@ fn a_refused_member_gets_the_reason() {
 }
 
 #[test]
+fn a_peer_below_the_floor_gets_the_remedy_in_the_first_frame() {
+    run(async {
+        let (one, _two) = pair();
+        let below_floor = Version(SUPPORTED_VERSIONS.lowest.0 - 1);
+        for (highest, from) in [(FIRST, 2), (below_floor, 2), (below_floor, 0)] {
+            let hello = Hello {
+                supported_versions: VersionRange { lowest: FIRST, highest },
+                cluster: ClusterId(9),
+                from: MemberId(from),
+                to: MemberId(1),
+                purpose: ConnectionPurpose::Request,
+            };
+            let stream = dialler(&host(), None).connect(&one.address).await.unwrap();
+            let (mut reader, writer) = split_stream(&host(), Box::new(stream), 1 << 16);
+            let mut out = Vec::new();
+            frame::put_hello(&mut out, &hello);
+            if highest == FIRST {
+                // The first release has no version in the head.
+                out[5..7].fill(0);
+            }
+            writer.write(&out, PATIENCE).await.unwrap();
+            let (kind, body) = reader.read_frame_within(PATIENCE).await.unwrap();
+            assert_eq!(kind, PeerFrameKind::Refusal, "{hello:?}");
+            let (reason, text) = frame::decode_refusal(&body).unwrap();
+            assert_eq!(reason, RefusalReason::Version);
+            assert!(text.contains("stop all of them and start the new release"), "{text}");
+        }
+    });
+}
+
+#[test]
 fn an_older_member_is_refused_once_the_cluster_needs_a_higher_version() {
     run(async {
-        let newest = Version(SUPPORTED_VERSIONS.highest.0 + 1);
-        let newer = VersionRange { lowest: FIRST, highest: newest };
-        let one = Member::new(TransportOptions { supported_versions: newer, ..options(9, 1) });
-        let two = Member::new(TransportOptions { supported_versions: only(2), ..options(9, 2) });
-        let three = Member::new(options(9, 3));
+        let current = SUPPORTED_VERSIONS.highest;
+        let next = Version(current.0 + 1);
+        let supported_versions = VersionRange { lowest: current, highest: next };
+        let one = Member::new(TransportOptions { supported_versions, ..options(9, 1) });
+        let two = Member::new(options(9, 2));
+        let three = Member::new(TransportOptions { supported_versions, ..options(9, 3) });
         let peers = [one.peer(1), two.peer(2), three.peer(3)];
         [&one, &two, &three].iter().for_each(|member| member.transport.set_peers(&peers));
-        let version = |of: &Member, with: u64| of.transport.highest_version(MemberId(with));
+        let version = |of: &Member, with: u64| {
+            of.transport.connection(MemberId(with)).map(|connection| connection.understands)
+        };
         until("all are connected", || {
-            version(&one, 2) == Some(Version(2))
-                && version(&two, 1) == Some(newest)
-                && version(&one, 3) == Some(SUPPORTED_VERSIONS.highest)
-                && version(&three, 1) == Some(newest)
+            version(&one, 2) == Some(current)
+                && version(&two, 1) == Some(next)
+                && version(&one, 3) == Some(next)
         })
         .await;
 
-        one.transport.require_version(Version(3));
+        one.transport.require_version(next);
         until("the older one is refused", || !two.recorder.refusals.borrow().is_empty()).await;
         let refusal = two.recorder.refusals.borrow()[0].clone();
         assert_eq!(refusal.reason, RefusalReason::Version);
-        let text = "the cluster has version 3, and the binary of member 2 understands version 2";
-        assert!(refusal.text.starts_with(text), "{refusal}");
+        let text =
+            format!("the cluster has version {next}, and the binary of member 2 understands");
+        assert!(refusal.text.starts_with(&text), "{refusal}");
         assert_eq!(version(&one, 2), None);
         one.transport.send(vec![append(1, 2, 1, 10), append(1, 3, 1, 10)]);
         until("the newer one gets its message", || !three.recorder.messages.borrow().is_empty())
@@ -467,7 +504,7 @@ fn an_older_member_is_refused_once_the_cluster_needs_a_higher_version() {
         assert!(two.recorder.messages.borrow().is_empty());
 
         // Another leader has replaced the entry that raised the version.
-        one.transport.require_version(FIRST);
+        one.transport.require_version(current);
         until("they are connected again", || version(&one, 2).is_some()).await;
     });
 }

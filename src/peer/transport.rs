@@ -193,11 +193,6 @@ impl PeerTransport {
         }
     }
 
-    /// The highest cluster version that `peer` supports. `None` if it is not connected.
-    pub fn highest_version(&self, peer: MemberId) -> Option<Version> {
-        self.connection(peer)?.understands
-    }
-
     /// Since when this member and `peer` are connected in both directions. `None` if they are not.
     pub fn connected_since(&self, peer: MemberId) -> Option<Instant> {
         self.peers.get(peer)?.liveness.connected_since()
@@ -214,7 +209,7 @@ impl PeerTransport {
         let now = self.shared.host.now();
         Some(PeerConnection {
             age: now - peer.liveness.connected_since()?,
-            understands: peer.supported_versions.get().map(|range| range.highest),
+            understands: peer.supported_versions.get()?.highest,
             priority: peer.leader_priority.get(),
             silence: peer.liveness.silence(now),
             round_trip: peer.liveness.round_trip(),

@@ -81,12 +81,6 @@ fn head_length(
     }
 }
 
-/// Whether only a proxy causes this status. Any other one may come from an earlier release, which
-/// knows no upgrade.
-pub(super) fn is_caused_by_proxy(status: u16) -> bool {
-    matches!(status, 426 | 502 | 504)
-}
-
 /// The cause of a response other than [`SWITCHING_PROTOCOLS`], and its remedy.
 pub(super) fn explain(status: u16) -> String {
     match status {
@@ -95,7 +89,8 @@ pub(super) fn explain(status: u16) -> String {
             "a proxy responds with HTTP status {status}: it cannot reach the member, or {PROXY_REMEDY}"
         ),
         _ => format!(
-            "the response has HTTP status {status}: this is not the peer port of an Urd member, or {PROXY_REMEDY}"
+            "the response has HTTP status {status}: this is not the peer port of an Urd member, or that member is too old \
+            (see docs/operating/upgrade.md), or {PROXY_REMEDY}"
         ),
     }
 }

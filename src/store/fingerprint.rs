@@ -49,8 +49,8 @@ impl DataFingerprint {
         })
     }
 
-    /// The fingerprint of the same data if they will skip revisions. It differs, because a member
-    /// of 0.3.0 would ignore that part of the bootstrap decision.
+    /// The fingerprint of the same data if they will skip revisions. It differs, so that they never
+    /// bootstrap a cluster together with data that will not. Peers compute it alike.
     #[must_use]
     pub fn with_skipped_revisions(self) -> Self {
         Self { hashes: self.hashes.map(|hash| !hash), ..self }

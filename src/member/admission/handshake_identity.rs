@@ -5,7 +5,7 @@
 //!            | number of directories 4 | for each: member 8 | directory 8
 //!            | applied 8 | raft term 8
 //!            | number of nonces 4 | for each: index 8 | term 8 | number 8
-//!            | from version 13, if the store is open: standing
+//!            | if the store is open: standing
 //! ```
 //!
 //! Numbers are little-endian. Bytes after the [`Standing`] are ignored, so that a later release can
@@ -26,8 +26,7 @@ use super::standing::Standing;
 /// Limits the directory ids that are encoded. A cluster has one for each member it has ever had.
 const DISKS_MAX: usize = 2048;
 
-/// Identifies a member's log and the data directories that it knows, including its own. Empty for a
-/// member of an earlier release.
+/// Identifies a member's log and the data directories that it knows, including its own.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HandshakeIdentity {
     pub log: Option<LogId>,
@@ -35,7 +34,7 @@ pub struct HandshakeIdentity {
     pub directory_ids: BTreeMap<MemberId, DirectoryId>,
     #[serde(rename = "marks")]
     pub nonces: TermNonces,
-    /// `None` before version 13, and while the member repairs its files.
+    /// `None` while the member repairs its files.
     #[serde(skip)]
     pub standing: Option<Box<Standing>>,
 }

@@ -54,9 +54,7 @@ pub struct BootstrapPeer {
     pub restored_from: Option<DataFingerprint>,
     pub proposed_revision: Option<Revision>,
     pub vote: Vote,
-    /// It has found the cluster running, so no empty one must begin. Earlier
-    /// releases neither send nor heed this.
-    #[serde(default)]
+    /// It has found the cluster running, so no empty one must begin.
     pub expects_data: bool,
 }
 
@@ -70,24 +68,20 @@ impl BootstrapPeer {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct RunningMember {
     pub cluster: ClusterId,
-    /// The responding member. 0 if it runs an earlier release, which sends only its list of
-    /// members.
+    /// The responding member.
     pub member: MemberId,
     #[serde(rename = "card")]
     pub handshake_identity: HandshakeIdentity,
     #[serde(rename = "founding")]
     pub bootstrap: Option<BootstrapDecision>,
     pub has_leader: bool,
-    /// The end of its log. Earlier releases do not send it.
-    #[serde(default)]
+    /// The end of its log.
     pub last_index: u64,
     /// The member has stopped raft, so it is part of no quorum.
-    #[serde(default)]
     pub is_superseded: bool,
-    /// The cluster version, or 0 if it is not known.
+    /// The cluster version. Only the previous release reads it, and requires it.
     pub version: u8,
-    /// Empty until a member that has joined gets its snapshot. The list is sent in the form that
-    /// all releases know.
+    /// Empty until a member that has joined gets its snapshot. The list follows the JSON, as protobuf.
     #[serde(skip)]
     pub members: Vec<Member>,
 }

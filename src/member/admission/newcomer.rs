@@ -56,8 +56,7 @@ pub struct NewcomerPlan {
     pub rejoins: bool,
     /// The process has left a backup unused, because it has found its cluster running.
     pub expects_data: bool,
-    /// How long a majority waits for the other bootstrap peers, which may have data or run an
-    /// earlier release.
+    /// How long a majority waits for the other bootstrap peers, which may have data.
     pub patience: Duration,
 }
 

@@ -41,10 +41,10 @@ pub struct DirectoryIdentity {
     /// Kept until the member first runs raft.
     #[serde(rename = "vote")]
     pub bootstrap_vote: Option<Vote>,
-    /// Earlier releases ignore this field, and do not write it.
+    /// The files of earlier releases lack this field.
     #[serde(default)]
     pub encounters: Encounters,
-    /// Set from a takeover until `log` is. Earlier releases ignore it too.
+    /// Set from a takeover until `log` is.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_etcd_entry: Option<LastEtcdEntry>,
 }
@@ -109,11 +109,9 @@ impl DirectoryIdentity {
         record
     }
 
-    /// Whether this directory has the data with which `bootstrap` begins a log. A decision loses its
-    /// revision if it passes through a member of 0.3.0.
+    /// Whether this directory has the data with which `bootstrap` begins a log.
     pub(super) fn has_first_data_of(&self, bootstrap: &BootstrapDecision) -> bool {
         bootstrap.restored_from == self.restored_from
-            && bootstrap.first_revision.is_some() == self.proposed_revision.is_some()
     }
 
     /// Binds the directory to `log`. The bootstrap vote stays, in case this startup is interrupted.

@@ -12,15 +12,13 @@ use urd_base::history::DirectoryId;
 use urd_base::identity::added_member_id;
 use urd_base::ids::MemberId;
 use urd_base::url::{self, Url};
-use urd_base::version::Feature;
 use urd_store::command::MemberAdd;
 use urd_store::history::Identify;
 use urd_store::members::{Member, Members, is_started};
 
 use super::handshake_identity::HandshakeIdentity;
 
-/// A newcomer's request to the leader. Its first three fields are those of `Member`, which earlier
-/// releases send and expect.
+/// A newcomer's request to the leader.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct RejoinRequest {
     /// The member that the newcomer has found with its peer URLs, or 0. A request that arrives late
@@ -31,7 +29,7 @@ pub struct RejoinRequest {
     pub name: String,
     #[prost(string, repeated, tag = "3")]
     pub peer_urls: Vec<String>,
-    /// The newcomer's directory id, or 0 if it runs an earlier release.
+    /// The newcomer's directory id.
     #[prost(fixed64, tag = "2001")]
     pub directory_id: u64,
     /// No reachable member knows a directory of `member`, so the newcomer asks to keep that id and
@@ -46,11 +44,7 @@ pub enum RejoinChange {
     /// Record the first directory of a member.
     Record(Identify),
     Replace(MemberAdd),
-    /// Below `Feature::Histories`: remove the member, and then add the learner.
-    RemoveAndAdd(MemberId, MemberAdd),
-    /// No member has the newcomer's peer URLs.
-    Vacant,
-    /// Below `Feature::Histories`: the learner was added, and waits for the newcomer.
+    /// The member was added meanwhile, and the newcomer will find it at its next attempt.
     Nothing,
 }
 
@@ -59,6 +53,8 @@ pub enum RejoinChange {
 pub enum RejoinRefusal {
     #[error("it is not the leader")]
     NotLeader,
+    #[error("no member has these peer URLs: add it with `member add`")]
+    NotListed,
     #[error("member {0} has these peer URLs now")]
     UrlsTaken(MemberId),
     #[error("it runs without --auto-rejoin")]
@@ -69,16 +65,12 @@ pub enum RejoinRefusal {
     NoDirectoryId,
     #[error("it knows a disk of member {0}")]
     DirectoryKnown(MemberId),
-    #[error("the cluster version is too low to record a disk")]
-    VersionTooLowToRecord,
     #[error("the member with these peer URLs has the name {0}")]
     NameMismatch(String),
     #[error("the former member {0} still answers")]
     StillConnected(MemberId),
     #[error("too few other members are connected")]
     NoQuorum,
-    #[error("the cluster version is too low: use `member remove` and `member add`")]
-    VersionTooLowToReplace,
 }
 
 /// The state of a member at which a [`RejoinRequest`] arrives.
@@ -99,11 +91,8 @@ impl RejoinLeader<'_> {
         if !self.leads {
             return Err(RejoinRefusal::NotLeader);
         }
-        let Some(former) = find_by_peer_urls(self.members.iter(), &request.peer_urls) else {
-            // If an earlier request has removed the member with these URLs, this leader goes on to
-            // add its replacement.
-            return Ok(RejoinChange::Vacant);
-        };
+        let former = find_by_peer_urls(self.members.iter(), &request.peer_urls)
+            .ok_or(RejoinRefusal::NotListed)?;
         let id = MemberId(former.id);
         if request.member != 0 && request.member != former.id {
             return Err(RejoinRefusal::UrlsTaken(id));
@@ -114,11 +103,8 @@ impl RejoinLeader<'_> {
         if !self.rejoins {
             return Err(RejoinRefusal::AutoRejoinDisabled);
         }
-        let is_from_earlier_release = request.directory_id == 0;
-        // A newcomer sends no member id if it found no member with its URLs. So `former` was added
-        // since, and the newcomer will find it at its next attempt. An earlier release never sends
-        // an id, and replaces only a member that has started.
-        if request.member == 0 && !(is_from_earlier_release && is_started(former)) {
+        // A newcomer sends no member id if it found no member with its URLs.
+        if request.member == 0 {
             return Ok(RejoinChange::Nothing);
         }
         self.check_replaceable(former, &request.name)?;
@@ -131,20 +117,14 @@ impl RejoinLeader<'_> {
             // `--max-learners` must not prevent the replacement.
             learners_max: self.members.len() as u64 + 1,
             auto_promotes: !former.is_learner || former.urd_auto_promote,
-            ..MemberAdd::default()
+            replaces: former.id,
+            directory_id: request.directory_id,
         };
         // The new id is a hash of the peer URLs and the current second.
         if add.id == former.id {
             return Err(RejoinRefusal::JustAdded);
         }
-        if !self.members.version().has(Feature::Histories) {
-            return Ok(RejoinChange::RemoveAndAdd(id, add));
-        }
-        Ok(RejoinChange::Replace(MemberAdd {
-            replaces: former.id,
-            directory_id: request.directory_id,
-            ..add
-        }))
+        Ok(RejoinChange::Replace(add))
     }
 
     fn record_first_disk(
@@ -156,9 +136,6 @@ impl RejoinLeader<'_> {
             DirectoryId::unless_zero(directory_id).ok_or(RejoinRefusal::NoDirectoryId)?;
         if self.handshake_identity.directory_ids.contains_key(&id) {
             return Err(RejoinRefusal::DirectoryKnown(id));
-        }
-        if !self.members.version().has(Feature::Histories) {
-            return Err(RejoinRefusal::VersionTooLowToRecord);
         }
         Ok(RejoinChange::Record(Identify::default().with_directory_ids([(id, directory_id)])))
     }
@@ -176,10 +153,6 @@ impl RejoinLeader<'_> {
         }
         if !self.members.has_majority(is_up) {
             return Err(RejoinRefusal::NoQuorum);
-        }
-        // The replacement joins as a learner, and must be able to become a voter by itself.
-        if !self.members.version().has(Feature::AutoPromotion) {
-            return Err(RejoinRefusal::VersionTooLowToReplace);
         }
         Ok(())
     }

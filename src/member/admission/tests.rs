@@ -538,7 +538,7 @@ fn an_interrupted_join_may_be_repeated_if_no_quorum_has_depended_on_it() {
         own.begin();
         let step = own.receive((2..).take(voters).map(reply).collect(), Duration::ZERO, |_| None);
         assert_eq!(matches!(step, NewcomerStep::Admitted(_)), is_admitted, "{step:?}");
-        assert_eq!(own.record().directory_id == DirectoryId(7), is_admitted);
+        assert_eq!(own.record().directory_id == DirectoryId(7).successor(), is_admitted);
         if voters > 1 {
             let step =
                 after(false, [reply(2), if voters == 3 { reply(3) } else { Err(String::new()) }]);
@@ -558,7 +558,7 @@ fn a_third_voter_starts_over_once_the_others_have_all_that_it_has_acknowledged()
             unreachable!()
         };
         member.handshake_identity.nonces = nonces(applied, term, &[]);
-        let member = RunningMember { has_leader: true, last_index, version: 13, ..member };
+        let member = RunningMember { has_leader: true, last_index, ..member };
         Ok(AdmissionResponse::Running(member))
     };
     let mut own = newcomer(1, 10, false);

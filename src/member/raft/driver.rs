@@ -418,8 +418,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
             self.retention.forget_snapshot_receivers();
         }
         // raft-rs drops the read index requests that reach a leader before its first commit. The
-        // follower repeats them when it learns of that commit, which also works with leaders of
-        // earlier releases.
+        // follower repeats them when it learns of that commit.
         let term = self.node.term();
         if self.node.last_commit_term < term && self.node.raw.raft.commit_to_current_term() {
             self.node.last_commit_term = term;

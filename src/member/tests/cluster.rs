@@ -29,7 +29,7 @@ fn settings(member: MemberId) -> MemberSettings {
     MemberSettings {
         member,
         shards: 1,
-        understands: SUPPORTED_VERSIONS.highest,
+        understands: SUPPORTED_VERSIONS,
         request_timeout: 5 * ELECTION_TIMEOUT,
         election_timeout: ELECTION_TIMEOUT,
         strict_reconfig_check: true,

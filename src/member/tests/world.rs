@@ -10,7 +10,7 @@ use futures_lite::future::block_on;
 use raft::eraftpb::Message;
 use urd_base::history::DirectoryId;
 use urd_base::ids::{MemberId, Revision};
-use urd_base::version::Version;
+use urd_base::version::{PREVIOUS_RELEASE, Version};
 use urd_store::View;
 use urd_store::auth::TokenChange;
 use urd_store::members::Members;
@@ -152,7 +152,7 @@ impl World for TestWorld {
         }
         Some(PeerConnection {
             age: Duration::from_secs(60),
-            understands: None,
+            understands: PREVIOUS_RELEASE,
             priority: 1,
             silence: Duration::from_secs((self.silent.get() == Some(member)).into()),
             round_trip: Duration::ZERO,

@@ -5,7 +5,6 @@ use std::rc::Rc;
 use bytes::Bytes;
 use tokio::sync::mpsc;
 use urd_base::limits;
-use urd_base::version::Feature;
 
 use super::{SnapshotConnection, SnapshotReader};
 use crate::connection::{BrokenConnection, PeerFrameReader, PeerFrameWriter};
@@ -25,13 +24,7 @@ pub(crate) async fn accept_snapshot(
     reader.body_bytes_max = PEER_SNAPSHOT_HEADER_BYTES_MAX;
     let (kind, body) = reader.read_frame(shared.options.handshake_timeout()).await?;
     reader.body_bytes_max = limits::PEER_SNAPSHOT_CHUNK_BYTES;
-    let mut connection = SnapshotConnection {
-        reader,
-        writer,
-        next_chunk_index: 0,
-        owed_ack: None,
-        sends_receipts: peer.supports(Feature::Callbacks),
-    };
+    let mut connection = SnapshotConnection { reader, writer, next_chunk_index: 0, owed_ack: None };
     match (kind, body.split_first_chunk()) {
         (PeerFrameKind::Header, _) => begin_transfer(shared, peer, body, connection),
         (PeerFrameKind::Resume, Some((acknowledged_chunks, header))) => {
@@ -59,7 +52,6 @@ fn begin_transfer(
         host: Rc::clone(&shared.host),
         connection,
         new_connections,
-        can_resume_snapshot: peer.can_resume_snapshot(),
         traffic: Rc::clone(&peer.traffic),
         transfer: CountedTransfer::begin(
             &peer.traffic,

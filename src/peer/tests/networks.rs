@@ -341,15 +341,13 @@ fn a_slow_name_and_a_dead_address_family_do_not_use_up_the_timeout() {
 }
 
 #[test]
-fn an_append_is_acknowledged_on_its_connection_if_the_peer_is_up_to_date() {
+fn an_append_is_acknowledged_on_its_connection_if_the_peer_knows_the_identity() {
     run(async {
-        for (version, has_new_identity, is_direct) in
-            [(12, false, false), (13, false, true), (13, true, false)]
-        {
+        for has_new_identity in [false, true] {
             let two = Member::new(options(9, 2));
             two.transport.set_peers(&[peer_at(1, &refusing_address())]);
             let hello = Hello {
-                supported_versions: only(version),
+                supported_versions: SUPPORTED_VERSIONS,
                 cluster: ClusterId(9),
                 from: MemberId(1),
                 to: MemberId(2),
@@ -378,7 +376,7 @@ fn an_append_is_acknowledged_on_its_connection_if_the_peer_is_up_to_date() {
                 msg_type: MessageType::MsgAppendResponse,
                 ..heartbeat(2, 1, 0)
             }]);
-            assert_eq!(has_message_before_pong().await, is_direct);
+            assert_eq!(has_message_before_pong().await, !has_new_identity);
         }
     });
 }

@@ -100,20 +100,17 @@ fn members_talk_and_send_snapshots_over_tls() {
 }
 
 #[test]
-fn members_without_certificate_files_connect_without_tls() {
+fn an_https_address_is_never_dialled_without_tls() {
     run(async {
-        let member = |id| {
-            let identity = Some(TlsIdentity::load(&Settings::default()).unwrap());
-            let mut member = Member::new(TransportOptions { identity, ..options(9, id) });
-            member.address.is_encrypted = true;
-            member
-        };
-        talk(&member(1), &member(2)).await;
         let issuer = Issuer::new("CA");
-        let text = reason(Some(&issuer.identity("one")), &member(2).address).await;
-        assert!(text.contains("the member does not use TLS"), "{text}");
-        let to = encrypted(9, 2, &issuer.identity("two"));
         let without_files = TlsIdentity::load(&Settings::default()).unwrap();
+        let plain = Member::new(options(9, 2));
+        let address = PeerAddress { is_encrypted: true, ..plain.address.clone() };
+        for identity in [&without_files, &issuer.identity("one")] {
+            let text = reason(Some(identity), &address).await;
+            assert!(text.contains("the member does not use TLS"), "{text}");
+        }
+        let to = encrypted(9, 2, &issuer.identity("two"));
         let text = reason(Some(&without_files), &to.address).await;
         assert!(text.contains("must be in --peer-trusted-ca-file here"), "{text}");
     });
@@ -153,8 +150,7 @@ async fn reason(from: Option<&Arc<TlsIdentity>>, to: &PeerAddress) -> String {
         Ok(_) => "connected".to_owned(),
         Err(end) => {
             let LinkFailure { cause, text } = end.to_failure();
-            // A member of release 0.4.0 reads only the text.
-            assert_eq!(cause, LinkCause::from_received_text(&text), "{text}");
+            assert_eq!(cause == LinkCause::Tls, text.contains(" certificate"), "{text}");
             text
         }
     }

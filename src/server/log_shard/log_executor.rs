@@ -326,7 +326,7 @@ impl LogExecutor {
         MemberSettings {
             member: self.shared.identity.member,
             shards: self.shared.shards.cpus.len(),
-            understands: SUPPORTED_VERSIONS.highest,
+            understands: SUPPORTED_VERSIONS,
             request_timeout: self.shared.limits.request_timeout(),
             election_timeout: config.election_timeout,
             strict_reconfig_check: config.strict_reconfig_check,

@@ -78,11 +78,9 @@ impl OpenedData {
         bootstrap::add_initial_members(&mut store, &claim.identity, &log.entries())?;
         // Copy the bootstrap decision into the store, unless the store already has a log id or this
         // member joined later.
-        let stored_revision = store.revision();
         if let Some(record) = &claim.directory_identity {
             record.write_bootstrap_to(&mut store)?;
         }
-        let has_skipped_revisions = store.revision() != stored_revision;
         // Check before the replay, because a forced replay also applies uncommitted entries and
         // passes them to the archive. Restored data do not belong to a running cluster yet.
         if config.force_new_cluster
@@ -95,11 +93,7 @@ impl OpenedData {
         let observer = archive.map(|queue| Box::new(ArchiveFeed(queue)) as Box<dyn ApplyObserver>);
         let replay_log = || Driver::open_with_observer(options, log, &recovered, store, observer);
         // Threads that the replay starts must not inherit this thread's single CPU.
-        let mut driver = runtime::unpinned(cpus, replay_log).map_err(RunError::Replay)?;
-        // Release 0.3.0 would replay the log without that skip. A forced start has its own checkpoint.
-        if has_skipped_revisions && !config.force_new_cluster {
-            driver.write_checkpoint(&disk).await.map_err(MemberFailure::from)?;
-        }
+        let driver = runtime::unpinned(cpus, replay_log).map_err(RunError::Replay)?;
         Ok(Self { driver, disk })
     }
 

@@ -1,8 +1,7 @@
 //! Serves the requests of `--auto-rejoin`: proposes what the [leader
 //! decides](urd_member::admission::rejoin).
 
-use std::cell::{OnceCell, RefCell};
-use std::collections::HashMap;
+use std::cell::OnceCell;
 use std::rc::{Rc, Weak};
 
 use bytes::Bytes;
@@ -12,12 +11,11 @@ use urd_api::node::{LogAccess, StateAccess, Tasks};
 use urd_base::ids::MemberId;
 use urd_member::admission::rejoin::{RejoinChange, RejoinLeader, RejoinRequest};
 use urd_peer::{DirectoryRecords, PeerTransport};
-use urd_proto::etcdserverpb::MemberRemoveRequest;
 use urd_rpc::reply::response_to;
 use urd_shard::ServerShard;
 use urd_start::admission::roster::Roster;
 use urd_start::member_list;
-use urd_store::command::{BatchBuilder, Command, CommandKind, MemberAdd};
+use urd_store::command::{BatchBuilder, Command, CommandKind};
 
 /// The leader's side of `--auto-rejoin`.
 pub struct Rejoins {
@@ -27,9 +25,6 @@ pub struct Rejoins {
     /// first data directory.
     may_replace_members: bool,
     pub transport: OnceCell<Weak<PeerTransport>>,
-    /// Below `Feature::Histories`: the learners for the members that this leader has removed, by
-    /// their peer URLs.
-    learners_to_add: RefCell<HashMap<Vec<String>, MemberAdd>>,
     /// Held while a request is handled.
     request_lock: Mutex<()>,
 }
@@ -41,7 +36,6 @@ impl Rejoins {
             roster: Rc::clone(roster),
             may_replace_members,
             transport: OnceCell::new(),
-            learners_to_add: RefCell::default(),
             request_lock: Mutex::new(()),
         }
     }
@@ -51,32 +45,17 @@ impl Rejoins {
     pub async fn respond(self: Rc<Self>, body: Bytes) -> Result<Bytes, String> {
         let _request_guard =
             self.request_lock.try_lock().map_err(|_| "it is already replacing a member")?;
-        let mut request = RejoinRequest::decode(body).map_err(|error| error.to_string())?;
-        // The URLs identify the member, in any order.
-        request.peer_urls.sort_unstable();
-        let warn_of_replacement = |former_id: u64| {
-            let member = MemberId(former_id);
-            tracing::warn!(%member, new.name = request.name, "replacing a member that has lost its data");
-        };
+        let request = RejoinRequest::decode(body).map_err(|error| error.to_string())?;
         match self.decide(&request)? {
             RejoinChange::Nothing => {}
             // The member has never had a data directory, so it has lost nothing. The cluster only
             // records the id of this one.
             RejoinChange::Record(disk) => self.propose(&Command::Identify(disk)).await?,
             RejoinChange::Replace(add) => {
-                warn_of_replacement(add.replaces);
+                let member = MemberId(add.replaces);
+                tracing::warn!(%member, new.name = request.name, "replacing a member that has lost its data");
                 self.propose(&Command::MemberAdd(add)).await?;
             }
-            // The cluster version is too old to replace a member in one entry.
-            RejoinChange::RemoveAndAdd(MemberId(id), add) => {
-                warn_of_replacement(id);
-                self.learners_to_add.borrow_mut().insert(request.peer_urls.clone(), add);
-                self.propose(&Command::MemberRemove(MemberRemoveRequest { id })).await?;
-                self.add_replacement(&request.peer_urls).await?;
-            }
-            // No member has these URLs: an earlier request may have removed it, and failed to add
-            // its replacement.
-            RejoinChange::Vacant => self.add_replacement(&request.peer_urls).await?,
         }
         let members = self.shard.published().view.members().to_vec();
         Ok(member_list::encode_response(self.shard.state().identity.cluster, members))
@@ -101,19 +80,7 @@ impl Rejoins {
         leader_state.plan_change(request).map_err(|refusal| refusal.to_string())
     }
 
-    /// Adds the learner that replaces a member which an earlier entry has removed. The learner
-    /// stays in `learners_to_add` until then, so that a repeated request completes a replacement
-    /// that has failed halfway.
-    async fn add_replacement(&self, peer_urls: &[String]) -> Result<(), String> {
-        let add = self.learners_to_add.borrow().get(peer_urls).cloned();
-        let add = add.ok_or("no member has these peer URLs: add it with `member add`")?;
-        self.propose(&Command::MemberAdd(add)).await?;
-        self.learners_to_add.borrow_mut().remove(peer_urls);
-        Ok(())
-    }
-
-    /// Waits for the outcome. `Identify` is an ordinary entry; the other commands are membership
-    /// changes.
+    /// Waits for the outcome. `Identify` is an ordinary entry; a replacement is a membership change.
     async fn propose(&self, command: &Command) -> Result<(), String> {
         let response = if let Command::Identify(request) = command {
             let message = request.encode_to_vec().into();

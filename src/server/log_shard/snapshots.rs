@@ -16,6 +16,7 @@ use raft::eraftpb::Message;
 use tokio::sync::{Mutex, oneshot};
 use urd_base::ids::{Index, MemberId};
 use urd_base::progress::{OperationKind, Operations};
+use urd_base::version::PREVIOUS_RELEASE;
 use urd_base::{io_scheduler, random};
 use urd_config::Config;
 use urd_member::raft::message::snapshot_message;
@@ -197,18 +198,13 @@ impl SnapshotSender {
         .detach();
     }
 
-    /// Sends `view` in a format that the receiver's release can read. `header` is raft's encoded
-    /// `MsgSnapshot`.
+    /// Sends `view`. `header` is raft's encoded `MsgSnapshot`.
     async fn stream(&self, to: MemberId, header: Bytes, view: View) -> Result<(), SnapshotError> {
         let Self { transport, disk, restarter, export_lock, .. } = self;
         let tracker = self.operations.begin(OperationKind::SnapshotSend(to));
-        let version = transport.highest_version(to).unwrap_or(view.members().version());
-        if SnapshotExport::needs_conversion(version) {
-            tracing::info!(%to, "converting the snapshot for a member that runs an earlier release");
-        }
         let file_number = random::unpredictable().map_err(source_error)?;
         let exporting = export_lock.lock().await;
-        let export = SnapshotExport::for_version(disk, &view, version, file_number).await;
+        let export = SnapshotExport::for_version(disk, &view, PREVIOUS_RELEASE, file_number).await;
         drop(exporting);
         if let Err(EngineError::Damaged(damage)) = &export {
             // As after any failed read of the store, the process restarts at once to repair its

@@ -333,8 +333,8 @@ impl World for ServerWorld {
         self.shared.metrics.conflicts.contains(member)
     }
 
-    fn comes_from_etcd(&self) -> bool {
-        self.roster.comes_from_etcd()
+    fn knows_of_revert(&self) -> bool {
+        self.roster.knows_of_revert()
     }
 
     fn known_log_id(&self) -> Option<LogId> {

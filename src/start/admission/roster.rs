@@ -99,11 +99,8 @@ impl Roster {
         record.log.or(record.encounters.log_of_peer)
     }
 
-    pub fn comes_from_etcd(&self) -> bool {
-        let record = self.record.borrow();
-        record.last_etcd_entry.is_some()
-            && !record.encounters.knows_of_revert
-            && self.known_log_id().is_none()
+    pub fn knows_of_revert(&self) -> bool {
+        self.record.borrow().encounters.knows_of_revert
     }
 
     pub fn supersession(&self) -> Option<Supersession> {

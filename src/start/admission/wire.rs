@@ -9,7 +9,7 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use urd_base::url::Url;
 use urd_client::tls::TlsIdentity;
-use urd_member::admission::{AdmissionReply, AdmissionRequest, AdmissionResponse, RunningMember};
+use urd_member::admission::{AdmissionReply, AdmissionRequest, AdmissionResponse};
 use urd_member::peer_request::PeerRequestKind;
 use urd_peer::{PeerHost, RequestError, RuntimeHost, request_once};
 use urd_runtime as runtime;
@@ -63,27 +63,15 @@ pub(super) async fn ask_all(
     join_all(peers.iter().map(|urls| ask(urls, request, certificate))).await
 }
 
-/// Sends `request` to the process at `urls`. A member of an earlier release is asked for its list
-/// of members instead.
+/// Sends `request` to the process at `urls`.
 pub(super) async fn ask(
     urls: &[String],
     request: &AdmissionRequest,
     certificate: &Arc<TlsIdentity>,
 ) -> AdmissionReply {
     let body = serde_json::to_vec(request).expect("invariant: numbers and maps are JSON");
-    match send(urls, PeerRequestKind::Admission, body.into(), certificate).await {
-        Ok(response) => decode_response(&response),
-        // The peer has refused the request: an earlier release does not know it.
-        Err(RequestError::Failed(_)) => {
-            let MemberList { cluster, members } = ask_members(urls, certificate).await?;
-            Ok(AdmissionResponse::Running(RunningMember {
-                cluster,
-                members,
-                ..RunningMember::default()
-            }))
-        }
-        Err(error) => Err(error.to_string()),
-    }
+    let response = send(urls, PeerRequestKind::Admission, body.into(), certificate).await;
+    decode_response(&response.map_err(|error| error.to_string())?)
 }
 
 pub(crate) async fn ask_members(

@@ -36,11 +36,8 @@ pub(super) struct JoinFacts {
     pub(super) policy: RejoinPolicy,
     /// The directory has a backup, from which the cluster was restored too.
     pub(super) is_restored: bool,
-    /// The cluster version can write directory ids to the log.
+    /// The log has an id, without which it records no directory ids.
     pub(super) records_directories: bool,
-    /// The cluster version shuts out a directory once it knows its [`DirectoryId::successor`].
-    pub(super) has_successors: bool,
-    pub(super) has_leader: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -68,16 +65,12 @@ impl JoinFacts {
             (Never | ThisDirectory, _) | (UnknownWhileVotersAreSilent, Manual) => TakeId,
             (UnknownWhileVotersAreSilent, _) if self.records_directories => RecordDirectory,
             (UnknownWhileVotersAreSilent, _) => TakeId,
-            (InterruptedJoin(former), _) if self.has_successors => StartOverAs(former.successor()),
-            // Without successors, only a replacement shuts out the former directory.
-            (InterruptedJoin(_), Automatic) if self.has_leader => ReplaceMember,
-            (InterruptedJoin(former), _) => StartOverAs(former),
+            (InterruptedJoin(former), _) => StartOverAs(former.successor()),
             (InterruptedJoinWhileVotersLag | OtherDirectory, Automatic) => ReplaceMember,
             (InterruptedJoinWhileVotersLag, Manual | AutomaticWithFixedId) => WaitForVoters,
             (OtherDirectory, _) if self.is_restored => WaitForRestores,
             (OtherDirectory, Manual | AutomaticWithFixedId) => RefuseUsedId,
-            // An earlier release replaces a member in two entries, and may have only removed this
-            // one so far.
+            // The responders may lag behind the leader, or the member may be added soon.
             (NotListed, Automatic) => ReplaceMember,
             (NotListed, Manual | AutomaticWithFixedId) => RefuseUnlisted,
         }
@@ -105,17 +98,9 @@ mod tests {
             OtherDirectory,
         ] {
             for policy in [Manual, Automatic, AutomaticWithFixedId] {
-                for bits in 0..16 {
-                    let [records_directories, has_successors, has_leader, is_restored] =
-                        [1, 2, 4, 8].map(|bit| bits & bit != 0);
-                    let facts = JoinFacts {
-                        id_use,
-                        policy,
-                        is_restored,
-                        records_directories,
-                        has_successors,
-                        has_leader,
-                    };
+                for bits in 0..4 {
+                    let [records_directories, is_restored] = [1, 2].map(|bit| bits & bit != 0);
+                    let facts = JoinFacts { id_use, policy, is_restored, records_directories };
                     assert!(is_allowed(facts, facts.plan()), "{facts:?}: {:?}", facts.plan());
                 }
             }
@@ -132,8 +117,7 @@ mod tests {
             TakeId => seems_free && !needs_proof,
             RecordDirectory => needs_proof,
             StartOverAs(directory_id) => {
-                let can_shut_out = facts.has_successors || may_replace && facts.has_leader;
-                id_use == InterruptedJoin(FORMER) && directory_id.succeeds(FORMER) == can_shut_out
+                id_use == InterruptedJoin(FORMER) && directory_id.succeeds(FORMER)
             }
             ReplaceMember => may_replace && !seems_free,
             WaitForVoters => !may_replace && id_use == InterruptedJoinWhileVotersLag,

@@ -3,7 +3,6 @@
 
 use urd_base::identity::{InitialMember, MemberIdentity};
 use urd_base::ids::MemberId;
-use urd_base::version::{Feature, Version};
 use urd_store::members::{Member, has_run};
 
 use super::join_plan::{IdUse, JoinFacts, JoinPlan, RejoinPolicy};
@@ -52,7 +51,6 @@ impl Newcomer {
             return NewcomerStep::Wait(Wait::Snapshot);
         };
         let own_member = self.find_own_member(most_advanced, find_own_id);
-        let version = Version(most_advanced.version);
         let facts = JoinFacts {
             id_use: own_member
                 .map_or(IdUse::NotListed, |own| self.id_use(own, most_advanced, &members, waiting)),
@@ -62,11 +60,8 @@ impl Newcomer {
                 (true, Some(_)) => RejoinPolicy::AutomaticWithFixedId,
             },
             is_restored: self.record.restored_from.is_some(),
-            records_directories: version.has(Feature::Histories),
-            has_successors: version.has(Feature::RepeatedJoins),
-            has_leader: members.iter().any(|it| it.has_leader),
+            records_directories: most_advanced.handshake_identity.log.is_some(),
         };
-        // A request without a member id asks the leader only to add the replacement.
         let id = MemberId(own_member.map_or(0, |own| own.id));
         let request = RejoinRequest { member: id.0, ..Default::default() };
         match facts.plan() {
@@ -111,7 +106,7 @@ impl Newcomer {
                 Forgetting::Later => IdUse::InterruptedJoinWhileVotersLag,
                 Forgetting::Unsafe => IdUse::OtherDirectory,
             },
-            // An earlier release records no directory ids, so `has_run` is the fallback.
+            // A log without an id has no directory ids either, so `has_run` is the fallback.
             (None, _) if has_run(own) => IdUse::OtherDirectory,
             (None, Some(first)) if first == this => IdUse::ThisDirectory,
             (None, Some(_)) if self.are_others_restored_again(most_advanced, members, waiting) => {

@@ -4,7 +4,6 @@
 use std::collections::BTreeMap;
 
 use urd_base::ids::MemberId;
-use urd_base::version::{Feature, Version};
 use urd_store::members::{Member, has_run};
 
 use crate::admission::messages::RunningMember;
@@ -46,9 +45,6 @@ impl RepeatedJoin {
         // leader, which a pair does not have without this member.
         if all_respond && (own.is_learner || other_count % 2 == 1) {
             return Forgetting::Safe;
-        }
-        if !Version(most_advanced.version).has(Feature::RepeatedJoins) {
-            return Forgetting::Unsafe;
         }
         if self.have_settled(&voters) { Forgetting::Safe } else { Forgetting::Later }
     }

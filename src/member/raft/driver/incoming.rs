@@ -109,8 +109,8 @@ pub(super) fn must_ignore(
         // A response may advance a campaign.
         MsgRequestPreVoteResponse | MsgRequestVoteResponse => node.would_campaign_panic(),
         // A forwarded proposal is valid only in the term in `log_term`: after a leader change, its
-        // sender may propose it again. Earlier releases send 0, which is valid in any term.
-        MsgPropose => message.log_term != 0 && message.log_term != raft.term,
+        // sender may propose it again.
+        MsgPropose => message.log_term != raft.term,
         // Check on a leader too, because a later term makes it step down and campaign.
         MsgTimeoutNow => node.would_campaign_panic() || node.is_sole_voter_with_undurable_entries(),
         _ => false,

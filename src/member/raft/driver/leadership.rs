@@ -3,8 +3,7 @@
 //!
 //! All members use the same order, so no transfer undoes another. The first field of the rank that
 //! differs is the [`TransferReason`], which decides how long the leader waits. A follower's disk
-//! counts with the worse of the follower's report and the leader's [measurement](super::speeds). So
-//! members of releases without reports take part too.
+//! counts with the worse of the follower's report and the leader's [measurement](super::speeds).
 
 use std::collections::BTreeMap;
 
@@ -43,7 +42,7 @@ pub(crate) struct PeerSurvey {
 pub(crate) struct ReachedPeer {
     /// The peer's `--leader-priority`.
     pub(crate) priority: u32,
-    /// The peer's last report. `None` before the first one, and from an earlier release.
+    /// The peer's last report. `None` before the first one.
     pub(crate) condition: Option<Condition>,
 }
 

@@ -3,7 +3,6 @@
 use raft::StateRole;
 use raft::eraftpb::{Entry, EntryType};
 use urd_base::random::SplitMix64;
-use urd_base::version::Feature;
 use urd_store::command::{BatchBuilder, Command};
 use urd_store::history::{Identify, TermNonce};
 use urd_wal::disk::Disk;
@@ -30,12 +29,15 @@ impl<D: Disk, P, R> Driver<D, P, R> {
     ///
     /// raft-rs begins a term with an empty entry, and has already queued the appends for it. The
     /// nonce becomes the data of that entry, so no log has an entry of the term without the nonce.
+    ///
+    /// A log without an id gets no nonces, because it may have lost earlier ones in a revert. A
+    /// member that has missed the revert would take the gap for a fork.
     pub(super) fn write_term_nonce(&mut self) {
         let raft = &self.node.raw.raft;
         let term = raft.term;
         if raft.state != StateRole::Leader
             || self.nonce_source.last_term_with_nonce == term
-            || !self.members().version().has(Feature::Histories)
+            || self.members().log().is_none()
         {
             return;
         }
@@ -46,7 +48,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         };
         let ends_with_empty_entry =
             raft.raft_log.unstable.entries.last().is_some_and(is_empty_entry_of_term);
-        // If the feature was enabled in mid-term, the nonce needs a new entry. If none can be
+        // If the log got its id in mid-term, the nonce needs a new entry. If none can be
         // appended now, a later call retries.
         if !ends_with_empty_entry && self.append_empty_entry().is_none() {
             return;

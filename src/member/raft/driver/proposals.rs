@@ -6,7 +6,7 @@ use raft::StateRole;
 use raft::eraftpb::{Entry, EntryType};
 use urd_base::error::Unavailable;
 use urd_base::ids::Index;
-use urd_base::version::{Feature, Version};
+use urd_base::version::Version;
 use urd_store::command::{Batch, BatchBuilder, ClusterVersion, Command};
 use urd_wal::disk::Disk;
 
@@ -68,10 +68,8 @@ impl<D: Disk, P, R> Driver<D, P, R> {
             return Err((Unavailable::NoLeader, proposal));
         }
         // A proposal that is lost in a change of leader can be repeated without being applied
-        // twice, if only this term's leader may append it. For a follower's proposal, that needs
-        // the feature `BoundProposals`.
-        let may_repeat_if_lost = self.node.raw.raft.state == StateRole::Leader
-            || self.members().version().has(Feature::BoundProposals);
+        // twice, because only this term's leader may append it.
+        let may_repeat_if_lost = true;
         self.pending_proposals.insert(
             id,
             self.clock.now_tick,
@@ -181,10 +179,6 @@ impl<D: Disk, P, R> Driver<D, P, R> {
 
     /// Proposes an entry without a proposal id, because no request waits for its outcome.
     pub(crate) fn propose_untracked(&mut self, command: &Command) -> Result<Index, ProposeError> {
-        debug_assert!(
-            command.rules().feature.is_none_or(|feature| self.members().version().has(feature)),
-            "invariant: a command is proposed only once the cluster version has its feature"
-        );
         self.append_untracked(BatchBuilder::of_command(command).finish())
     }
 

@@ -3,7 +3,7 @@
 //! raft-rs sends an append without entries whenever the commit index advances, and the follower
 //! acknowledges it. That response reports nothing new, and under a light load takes a wake-up. So
 //! the leader marks such an append in its `context`, and the follower responds only if it rejects
-//! it. Earlier releases ignore the mark.
+//! it.
 //!
 //! An append needs its response if the follower has not acknowledged all entries before it: the
 //! leader may be probing that log, or asking again for a lost acknowledgement.

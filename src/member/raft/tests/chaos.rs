@@ -143,11 +143,11 @@ impl Run {
         }
     }
 
-    /// From then on, followers know which of their proposals were not applied.
-    fn raise_version(&mut self) {
+    /// From then on, each term has a nonce.
+    fn identify_log(&mut self) {
         self.group.settle();
         let leader = self.group.ids().into_iter().find(|id| self.group.driver(*id).node().leads());
-        self.group.raise_version(leader.expect("a settled group has one"));
+        self.group.identify_log(leader.expect("a settled group has one"));
         self.group.settle();
     }
 
@@ -157,7 +157,7 @@ impl Run {
         let group = Group::new(members);
         let mut run = Self { group, random, puts: 0, reads: 0, has_new_member: false };
         if seed.is_multiple_of(2) {
-            run.raise_version();
+            run.identify_log();
         }
         for _ in 0..STEPS {
             run.step();

@@ -418,8 +418,8 @@ fn a_leader_with_a_slow_disk_hands_over_once() {
 /// Three members with full disks, led by member 1.
 fn full() -> Group {
     let mut group = led_by_1_of(3);
-    // From this version on, a leader's first entry has a nonce.
-    group.raise_version(1);
+    // From now on, a leader's first entry has a nonce.
+    group.identify_log(1);
     group.settle();
     for id in 1..=3 {
         group.fill_disk(id);
@@ -488,7 +488,7 @@ fn a_forced_new_cluster_keeps_its_sole_member() {
 #[test]
 fn each_member_records_the_nonce_of_a_new_leader() {
     let mut group = led_by_1_of(3);
-    group.raise_version(1);
+    group.identify_log(1);
     group.settle();
     group.crash(1);
     group.settle();

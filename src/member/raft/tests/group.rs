@@ -9,11 +9,12 @@ use futures_lite::future::block_on;
 use protobuf::Message as _;
 use raft::eraftpb::{Message, MessageType};
 use urd_base::error::Unavailable;
+use urd_base::history::{ClusterHistory, Origin, Timeline};
 use urd_base::ids::{Index, MemberId, Revision};
 use urd_base::limits;
-use urd_base::version::SUPPORTED_VERSIONS;
 use urd_proto::etcdserverpb::{Member, PutRequest, RangeRequest};
 use urd_store::command::{BatchBuilder, Command, MemberAdd};
+use urd_store::history::Identify;
 use urd_store::watch::{event, for_each_change};
 use urd_store::{CommandOutcome, CommandResponse, Store, View};
 use urd_wal::disk::memory::MemoryDisk;
@@ -270,9 +271,10 @@ impl Group {
         self.work(id);
     }
 
-    /// Raises the cluster version to the newest one. The member must lead.
-    pub(super) fn raise_version(&mut self, id: u64) {
-        self.driver(id).raise_version(SUPPORTED_VERSIONS.highest).expect("a leader");
+    /// Gives the log an id, after which its terms get nonces. The member must lead.
+    pub(super) fn identify_log(&mut self, id: u64) {
+        let request = Identify::history(None, &ClusterHistory::new(Origin(5), Timeline(6)));
+        self.driver(id).propose_untracked(&Command::Identify(request)).expect("a leader");
         self.work(id);
     }
 

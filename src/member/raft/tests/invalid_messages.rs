@@ -78,7 +78,7 @@ fn the_leader_rejects_a_proposal_that_cannot_be_applied() {
         let mut group = led_by_1();
         let last = group.driver(1).node().last_index();
         let mut proposal = message(&mut group, MessageType::MsgPropose);
-        proposal.term = 0;
+        proposal.log_term = std::mem::take(&mut proposal.term);
         proposal.set_entries(vec![Entry { data: data.into(), ..Entry::default() }].into());
         group.deliver_one(proposal);
         assert_eq!(group.driver(1).node().last_index(), last, "{what}");

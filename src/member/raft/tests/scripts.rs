@@ -18,7 +18,7 @@
 //! add ID NEW, add-learner ID NEW, promote ID OTHER, remove ID OTHER, replace ID OTHER NEW
 //! join NEW, start ID, crash ID
 //! transfer ID OTHER             transfers leadership
-//! raise ID                      raises the cluster version
+//! identify ID                   gives the log an id
 //! checkpoint ID
 //! shrink ID                     removes applied entries from memory
 //! delay-reports, report         delays the reports about snapshots, delivers them
@@ -119,7 +119,7 @@ impl Runner {
                 group.driver(number(1)).transfer_leader(MemberId(number(2)));
                 group.work(number(1));
             }
-            "raise" => group.raise_version(number(1)),
+            "identify" => group.identify_log(number(1)),
             "checkpoint" => group.checkpoint(number(1)),
             "shrink" => group.shrink_window(number(1)),
             "delay-reports" => group.delays_reports = true,

@@ -20,7 +20,6 @@ use std::rc::Rc;
 use bytes::Bytes;
 use fastrand::Rng;
 use urd_base::ids::Index;
-use urd_base::version::Feature;
 use urd_proto::authpb::permission::Type;
 use urd_proto::authpb::{Permission, UserAddOptions};
 use urd_proto::etcdserverpb::request_op::Request as Op;
@@ -59,9 +58,6 @@ pub(super) fn user_of(client: u32) -> &'static str {
 /// The next change by an administrator.
 pub(super) fn change(view: &View, rng: &mut Rng) -> Option<OperatorCall> {
     let auth = view.auth();
-    if !view.members().version().has(Feature::Authentication) {
-        return None;
-    }
     if !auth.is_enabled() {
         return Some(match auth.user(ROOT) {
             None => add_user(ROOT),

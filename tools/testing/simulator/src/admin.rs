@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 
 use fastrand::Rng;
 use urd_base::ids::MemberId;
-use urd_base::version::Feature;
 use urd_proto::etcdserverpb::Member as Record;
 use urd_store::members::Members;
 
@@ -112,9 +111,8 @@ impl Admin {
         if known.len() < self.size {
             let machine = self.next_machine;
             self.next_machine += 1;
-            let may_promote = known.version().has(Feature::AutoPromotion);
             let is_learner = rng.bool();
-            let auto_promotes = is_learner && may_promote && machine.is_multiple_of(2);
+            let auto_promotes = is_learner && machine.is_multiple_of(2);
             return Some(OperatorCall::add_member(peer_urls(machine), is_learner, auto_promotes));
         }
         // A lone member has no successor.

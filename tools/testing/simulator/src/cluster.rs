@@ -24,7 +24,6 @@ use bytes::Bytes;
 use fastrand::Rng;
 use raft::eraftpb::{Message, MessageType};
 use urd_base::ids::{Index, MemberId};
-use urd_base::version::FIRST;
 use urd_member::PeerEvent;
 use urd_proto::etcdserverpb::Member as Record;
 use urd_store::View;
@@ -45,7 +44,7 @@ use super::settings::{Canary, MILLISECOND, Settings, Time};
 use super::shards::ShardResults;
 use super::sites::{Site, Sites};
 use super::truth::ObservedHistory;
-use super::versions::ProgramVersions;
+use super::versions::{OLDER, ProgramVersions};
 use super::violation::{ClusterChecker, ClusterViolation};
 use super::watchers::Watchers;
 use super::world::{Effects, OutgoingSnapshot, SentSnapshot};
@@ -644,7 +643,7 @@ impl SimulatedCluster {
 
     fn start(&mut self, id: u64) -> Result<(), ClusterViolation> {
         let processes = self.members.values().filter_map(|member| member.process.as_ref());
-        let is_raised = processes.into_iter().any(|it| it.program().requires > FIRST);
+        let is_raised = processes.into_iter().any(|it| it.program().requires > OLDER);
         let Some(member) = self.members.get_mut(&id) else { return Ok(()) };
         if member.process.is_some() || member.unrecoverable.is_some() || member.is_gone {
             return Ok(());

@@ -12,8 +12,7 @@ use urd_api::migration::Migration;
 use urd_api::migration::source::SourceClient;
 use urd_base::history::DirectoryId;
 use urd_base::ids::MemberId;
-use urd_base::version::Feature;
-use urd_base::version::{FIRST, Version};
+use urd_base::version::{Version, VersionRange};
 use urd_engine::EngineError;
 use urd_member::condition::Condition;
 use urd_member::published::Published;
@@ -40,7 +39,7 @@ use super::settings::Settings;
 use super::shards::{ShardResults, Shards, ShardsStart};
 use super::sites::{Site, Sites};
 use super::v2;
-use super::versions::ProgramVersions;
+use super::versions::{OLDER, ProgramVersions};
 use super::world::{
     AppliedEntries, Effects, OutgoingSnapshot, PeerCall, PeerReply, SentSnapshot, SimulatedWorld,
 };
@@ -163,9 +162,7 @@ impl Process {
             unapplied_nonces: driver.unapplied_nonces(),
         };
         let view = published.view.clone();
-        // An earlier release cannot tell the leader that it is starting.
-        let starts_slowly =
-            published.last_index > FIRST_INDEX && understands.has(Feature::Histories);
+        let starts_slowly = published.last_index > FIRST_INDEX;
         let mut world = SimulatedWorld::new(
             settings,
             sites,
@@ -349,14 +346,14 @@ impl Process {
     /// The versions that this member reports when it connects.
     pub(super) fn program(&self) -> ProgramVersions {
         let requires = self.driver().required_version();
-        ProgramVersions { understands: self.member.settings().understands, requires }
+        ProgramVersions { understands: self.member.settings().understands.highest, requires }
     }
 
-    /// Whether a program of the first version would exit on this member's data.
+    /// Whether the older program would exit on this member's data.
     pub(super) fn is_raised(&self) -> bool {
         let unapplied = self.driver().node().entries_after(self.driver().applied());
         let mut raises = unapplied.iter().filter_map(|(_, _, batch)| raised_version(batch));
-        self.driver().members().version() > FIRST || raises.any(|version| version > FIRST)
+        self.driver().members().version() > OLDER || raises.any(|version| version > OLDER)
     }
 
     /// A message of another member arrives, which runs `program`. Fails if the message has an entry
@@ -367,7 +364,7 @@ impl Process {
         program: ProgramVersions,
     ) -> Result<(), ProcessEnd> {
         self.world().record_version(message.from, program.understands);
-        let understands = self.member.settings().understands;
+        let understands = self.member.settings().understands.highest;
         let mut raises = message.entries.iter().filter_map(|entry| raised_version(&entry.data));
         if let Some(version) = raises.find(|version| *version > understands) {
             return Err(ProcessEnd::Fatal(format!("it was sent an entry of version {version}")));
@@ -376,10 +373,9 @@ impl Process {
         Ok(())
     }
 
-    /// The condition that this member reports. An earlier release reports none.
+    /// The condition that this member reports.
     pub(super) fn condition(&self) -> Option<Condition> {
-        let reports = self.member.settings().understands.has(Feature::Histories);
-        if reports { self.world().peers.borrow().own } else { None }
+        self.world().peers.borrow().own
     }
 
     /// The member `from` has responded to a ping.
@@ -445,7 +441,7 @@ impl Process {
         world.receives.set(Some(sent));
         let disk = self.disk.clone();
         let chunk_bytes = if self.sites.acts(Site::SmallPieces) { PAGE_BYTES } else { usize::MAX };
-        let version = self.member.settings().understands;
+        let version = self.member.settings().understands.highest;
         let has_lacked_space = world.published().missing_snapshot_bytes > 0;
         let future = Box::pin(async move {
             let scratch = MemoryDisk::new(512);
@@ -495,7 +491,7 @@ fn member_settings(
     member::MemberSettings {
         member: MemberId(id),
         shards,
-        understands,
+        understands: VersionRange { lowest: OLDER, highest: understands },
         request_timeout,
         election_timeout,
         strict_reconfig_check: true,

@@ -403,7 +403,7 @@ impl World for SimulatedWorld {
         let last_pong = self.peers.borrow().pongs.get(&member.0).copied();
         Some(PeerConnection {
             age,
-            understands: Some(version),
+            understands: version,
             priority: self.settings.priority(member.0),
             silence: last_pong.map_or(silence, |last| self.now.get().duration_since(last)),
             round_trip: Duration::from_micros(

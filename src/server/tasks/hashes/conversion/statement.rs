@@ -79,7 +79,7 @@ impl Statement {
     }
 }
 
-/// `None` if the member is silent, lags, or runs an earlier release.
+/// `None` if the member is silent or lags.
 pub async fn request(
     transport: &PeerTransport,
     member: MemberId,

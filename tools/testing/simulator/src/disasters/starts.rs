@@ -205,10 +205,7 @@ fn ask_leader(site: &mut DisasterSite, from: usize, peer: usize, request: &Rejoi
     match change {
         Ok(RejoinChange::Replace(add)) => process.shards.replace_member(add),
         Ok(RejoinChange::Record(disk)) => process.shards.propose(&Command::Identify(disk)),
-        Ok(RejoinChange::RemoveAndAdd(..)) => {
-            unreachable!("a founded cluster has the newest version")
-        }
-        Ok(RejoinChange::Vacant | RejoinChange::Nothing) | Err(_) => {}
+        Ok(RejoinChange::Nothing) | Err(_) => {}
     }
 }
 

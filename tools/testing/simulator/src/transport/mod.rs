@@ -6,7 +6,7 @@
 //! changed addresses, missed membership changes, crashes, and `copies` of members. [`NetworkCheck`]
 //! lists what must hold.
 //!
-//! TLS, proxies, earlier releases and the requests of a first startup are left to the tests across
+//! TLS, proxies, the previous release and the requests of a first startup are left to the tests across
 //! processes.
 
 mod address;
