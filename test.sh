@@ -2,7 +2,7 @@
 # Installs what is missing, and runs all checks, including the tests that a plain `cargo test` ignores.
 #
 #   ./test.sh             formatting, lints, documentation and tests, as in CI
-#   ./test.sh long        long runs, and upgrades from releases before the previous one
+#   ./test.sh long        long runs
 #   ./test.sh kubernetes  the Helm chart and a migration from etcd, under a real kubelet
 #   ./test.sh kernels     older kernels, arm64 and power cuts, under qemu; takes --cuts N and --seed N
 #
@@ -42,7 +42,7 @@ case ${1:-} in
     else
         echo 'skipped cargo deny: it is not installed'
     fi
-    run tools/testing/released.sh last
+    run tools/testing/released.sh
     cargo_test -- --include-ignored --skip long::
     unset URD_TEST_MEMORY
     URD_TEST_IO=epoll cargo_test --test suite -- --include-ignored --skip long:: \
@@ -50,7 +50,7 @@ case ${1:-} in
     ;;
 long)
     run tools/testing/install-test-tools.sh
-    run tools/testing/released.sh first second third fourth last
+    run tools/testing/released.sh
     cargo_test --tests -- --include-ignored long::
     CUTS=all cargo_test --test suite -- --ignored power_cuts
     ;;

@@ -2,7 +2,7 @@
 # One member has an older release, another flag, a certificate near its end, and a wrong clock.
 . "$(dirname "$0")/doctor-preamble.sh"
 OLD=${URD_LAST_RELEASE:-$(dirname "$URD")/../released/last/urd}
-[ -x "$OLD" ] || untried "it needs the last release: run tools/testing/released.sh last"
+[ -x "$OLD" ] || untried "it needs the last release: run tools/testing/released.sh"
 up 01
 URD=$OLD up 2
 finds 1 'different versions' '0.5.0 on m2'

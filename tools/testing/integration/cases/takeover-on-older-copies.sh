@@ -18,7 +18,7 @@ rm -r "$T"/m[01] && mv "$T"/copies/* "$T"
 start_etcd 01 && put other && end_members KILL 0 1
 start_members 01
 for n in {1..40}; do put other$n; done
-eventually eval 'curl -sm 5 127.0.0.1:$C/version | grep -q urdcluster.:12' || wrong "their log gets no id"
+eventually eval 'curl -sm 5 127.0.0.1:$C/metrics | grep "^urd_history{" >/dev/null' || wrong "their log gets no id"
 start_members 2
 eventually logs 2 'different histories' || wrong "the fork is not found: $(last_words "$T/m2.log")"
 put last && has 1 last || wrong "the majority does not serve"

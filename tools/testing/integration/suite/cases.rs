@@ -134,15 +134,12 @@ cases! {
         each_request_is_bounded,
         unread_ranges_hold_little,
     }
-    long {
-        bucket_during_an_upgrade,
-        switch_with_an_old_member,
-    }
     membership {
         arbiter_and_serving_learner,
         different_numbers_of_shards,
         leader_that_is_gone,
         log_is_offered_after_restarts,
+        low_version_under_the_last_release,
         members_with_equal_flags,
         new_member_in_a_snapshot,
         removed_member_ends_well,
@@ -336,8 +333,6 @@ fn run(name: &str) {
         .arg(case)
         .env("URD", Program::Subject.path())
         .env("URD_LAST_RELEASE", Program::LastRelease.path())
-        .env("URD_THIRD_RELEASE", Program::ThirdRelease.path())
-        .env("URD_FOURTH_RELEASE", Program::FourthRelease.path())
         .envs(std::env::var_os("URD_TEST_IO").map(|io| ("ETCD_IO", io)))
         .output()
         .expect("run unshare (util-linux)");

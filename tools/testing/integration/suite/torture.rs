@@ -119,10 +119,10 @@ mod long {
 
     /// `torture` also fails if more requests failed than the changes of the leader explain.
     #[test]
-    #[ignore = "needs the first release (tools/testing/released.sh first)"]
-    fn members_of_the_first_release_are_replaced_and_go_back_under_load() {
-        if is_possible() && is_built(Program::FirstRelease) {
-            torture(&["--upgrade-from".as_ref(), Program::FirstRelease.path().as_ref()]);
+    #[ignore = "needs the last release (tools/testing/released.sh)"]
+    fn members_of_the_last_release_are_replaced_and_go_back_under_load() {
+        if is_possible() && is_built(Program::LastRelease) {
+            torture(&["--upgrade-from".as_ref(), Program::LastRelease.path().as_ref()]);
         }
     }
 }

@@ -3,7 +3,6 @@
 //! cluster version does not rise and a rollback stays possible.
 
 use std::path::Path;
-use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -68,9 +67,6 @@ async fn replace(
     let begun = record.now();
     let term = cluster.term().await;
     cluster.stop(nth).await?;
-    if release == OLDER && cluster.programs[nth] != program {
-        downgrade(&cluster.programs[nth], &cluster.members[nth].data)?;
-    }
     cluster.programs[nth] = program.to_owned();
     cluster.launch(nth)?;
     cluster.wait_until_healthy(SETTLE_TIMEOUT).await?;
@@ -93,17 +89,4 @@ async fn replace(
         ));
     }
     Ok(())
-}
-
-/// Runs `urdutl downgrade` from the directory of `program`, if the data are Urd's.
-fn downgrade(program: &Path, data: &Path) -> Result<(), String> {
-    if !urd_config::state_dir(data).exists() {
-        return Ok(());
-    }
-    let mut command = Command::new(program.with_file_name("urdutl"));
-    let output = command.arg("downgrade").arg("--data-dir").arg(data).output();
-    match output.map_err(|error| format!("{command:?}: {error}"))? {
-        output if output.status.success() => Ok(()),
-        output => Err(format!("{command:?}: {}", String::from_utf8_lossy(&output.stderr))),
-    }
 }

@@ -1,9 +1,9 @@
-//! Two versions of the program in one cluster: an earlier release, and the one under test. Members
-//! that go back to the first release are tested in [`torture`](crate::torture).
+//! Two releases in one cluster: the previous one, and the one under test.
 
-mod long;
+use std::io::{Read, Write};
+use std::net::TcpStream;
 
-use urd_base::version::SUPPORTED_VERSIONS;
+use urd_base::version::{PREVIOUS_RELEASE, SUPPORTED_VERSIONS};
 use urd_proto::etcdserverpb as pb;
 use urd_proto::etcdserverpb::request_op::Request;
 use urd_proto::etcdserverpb::response_op::Response;
@@ -18,24 +18,9 @@ use crate::urdutl;
 
 /// Number of writers, and of readers.
 const WRITERS: usize = 4;
-/// For the first release's leader. Together they are more than it keeps in memory for lagging
-/// members.
-const LARGE: Puts = Puts { count: 72, value_bytes: 1 << 20 };
-/// For a leader with [`FEW_ENTRIES`].
-const SMALL: Puts = Puts { count: MANY_PUTS, value_bytes: 1 << 10 };
 /// The puts use few keys, so that the snapshot is small.
 const KEYS: usize = 8;
-/// The highest cluster version that the second release understands.
-const SECOND_RELEASE_VERSION: u64 = 9;
-const THIRD_RELEASE_VERSION: u64 = 11;
-const FOURTH_RELEASE_VERSION: u64 = 12;
-const LAST_RELEASE_VERSION: u64 = 14;
-
-/// Writes that a stopped member misses.
-struct Puts {
-    count: usize,
-    value_bytes: usize,
-}
+const LAST_RELEASE_VERSION: u64 = PREVIOUS_RELEASE.0 as u64;
 
 /// Stops a member, which transfers the leadership if it has it, and starts another program on its
 /// data. At most two requests per client may fail: one when its connection ends, one when the
@@ -54,31 +39,29 @@ async fn exchange(cluster: &mut Cluster, load: &Load, name: &str, program: Progr
     assert!(failed <= 4 * WRITERS as u64, "{failed} requests failed as {name} was restarted");
 }
 
-/// Writes so much that a stopped member needs a snapshot, and compacts it.
-async fn outrun(cluster: &Cluster, leader: &str, puts: Puts) {
+/// Writes so much that a stopped member needs a snapshot from a leader with [`FEW_ENTRIES`], and
+/// compacts it.
+async fn outrun(cluster: &Cluster, leader: &str) {
     let mut client = cluster.client(leader).await;
-    let value = incompressible(puts.value_bytes);
+    let value = incompressible(1 << 10);
     let mut revision = 0;
-    for nth in 0..puts.count {
+    for nth in 0..MANY_PUTS {
         let put = put_request(&format!("large/{}", nth % KEYS), &value);
         revision = client.put(put).await.expect("put").header.expect("a header").revision;
     }
     client.compact(pb::CompactionRequest { revision, physical: true }).await.expect("compact");
 }
 
-/// Stops `name` until it needs a snapshot after `puts`, which `leader` sends.
-async fn send_snapshot(cluster: &mut Cluster, leader: &str, name: &str, puts: Puts) {
+/// Stops `name` until it needs a snapshot, which `leader` sends.
+async fn send_snapshot(cluster: &mut Cluster, leader: &str, name: &str) {
     cluster.hand_over(leader).await;
     let before = cluster.log(name).len();
     cluster.kill(name);
-    outrun(cluster, leader, puts).await;
+    outrun(cluster, leader).await;
     assert_eq!(cluster.wait_for_leader().await, leader);
     cluster.restart(name);
     wait_until("an installed snapshot", SETTLE_TIMEOUT, || {
-        let log = cluster.log(name);
-        // The second text is that of the first release.
-        let texts = ["installed a snapshot", "took over the state of another member"];
-        texts.iter().any(|text| log[before..].contains(text))
+        cluster.log(name)[before..].contains("installed a snapshot")
     });
 }
 
@@ -108,6 +91,13 @@ async fn write_through_all(cluster: &Cluster, round: &str) {
         let grant = pb::LeaseGrantRequest { id: 0, ttl: 3600 };
         let lease = client.lease_grant(grant).await.expect("grant").id;
         client.put(put_request(&key("a"), b"old")).await.expect("put");
+        // The member that proposes a value compresses it, and all others must be able to read it.
+        let (text_key, text) = (format!("text/{round}/{name}"), name.repeat(40_000));
+        client.put(put_request(&text_key, text.as_bytes())).await.expect("put");
+        for reader in cluster.names() {
+            let found = cluster.client(&reader).await.range(get_request(&text_key)).await;
+            assert!(found.expect("get").kvs[0].value == text.as_bytes(), "{text_key} of {reader}");
+        }
 
         let step = |request| pb::RequestOp { request: Some(request) };
         let list = || step(Request::RequestRange(prefix_request(&key(""))));
@@ -143,13 +133,9 @@ fn lose_disk(cluster: &mut Cluster, name: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs the last release (tools/testing/released.sh last)"]
+#[ignore = "needs the last release (tools/testing/released.sh)"]
 async fn members_of_the_last_release_are_upgraded_one_by_one() {
-    upgrade_one_by_one(Program::LastRelease, LAST_RELEASE_VERSION).await;
-}
-
-/// Upgrades a cluster of `release` under load. `version` is the highest that it understands.
-async fn upgrade_one_by_one(release: Program, version: u64) {
+    let (release, version) = (Program::LastRelease, LAST_RELEASE_VERSION);
     if only_urd("it upgrades Urd") || !is_built(release) {
         return;
     }
@@ -163,10 +149,10 @@ async fn upgrade_one_by_one(release: Program, version: u64) {
     // Each of the two leads, sends the other a snapshot, and replaces a member of the other
     // release.
     exchange(&mut cluster, &load, &one, Program::Subject).await;
-    send_snapshot(&mut cluster, &two, &one, SMALL).await;
+    send_snapshot(&mut cluster, &two, &one).await;
     write_through_all(&cluster, "older leader").await;
     lose_disk(&mut cluster, &one);
-    send_snapshot(&mut cluster, &one, &two, SMALL).await;
+    send_snapshot(&mut cluster, &one, &two).await;
     write_through_all(&cluster, "newer leader").await;
     lose_disk(&mut cluster, &three);
 
@@ -183,11 +169,45 @@ async fn upgrade_one_by_one(release: Program, version: u64) {
         assert_eq!(wait_for("a history", SETTLE_TIMEOUT, || history(&cluster, &name)), original);
     }
     write_through_all(&cluster, "upgraded").await;
+
+    // If the cluster version has not risen, even a finished upgrade can be rolled back.
+    if SUPPORTED_VERSIONS.highest == PREVIOUS_RELEASE {
+        for name in [&one, &two, &three] {
+            exchange(&mut cluster, &load, name, release).await;
+        }
+        write_through_all(&cluster, "rolled back").await;
+    }
     load.check(&cluster).await;
 }
 
+#[test]
+fn a_peer_older_than_the_last_release_is_refused_with_the_remedy() {
+    const REMEDY: &str = "stop all of them and start the new release on their data";
+    if only_urd("it speaks Urd's peer protocol") {
+        return;
+    }
+    let cluster = Cluster::start(Program::Subject, 1, &[]);
+    let [name] = cluster.names().try_into().expect("one member");
+
+    // The HELLO of a process that wants to join, as `src/peer/FORMAT.md` describes it.
+    let body = [&b"urd-peer"[..], &2_u32.to_le_bytes(), &4_u32.to_le_bytes(), &[0; 24]].concat();
+    let checksum = crc32fast::hash(&[&[1][..], &40_u64.to_le_bytes(), &body].concat());
+    let highest = PREVIOUS_RELEASE.0 - 1;
+    let head = [40, 0, 0, 0, 1, highest, !highest, 0];
+    let url = cluster.peer_url(&name);
+    let mut stream = TcpStream::connect(url.trim_start_matches("http://")).expect("connect");
+    stream.set_read_timeout(Some(SETTLE_TIMEOUT)).expect("set a timeout");
+    stream.write_all(&[&head[..], &checksum.to_le_bytes(), &body].concat()).expect("send");
+    let mut response = Vec::new();
+    stream.read_to_end(&mut response).expect("read until the member closes the connection");
+
+    let response = String::from_utf8_lossy(&response);
+    assert!(response.contains(REMEDY), "{response}");
+    wait_until("the remedy in the log", SETTLE_TIMEOUT, || cluster.log(&name).contains(REMEDY));
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs the last release (tools/testing/released.sh last)"]
+#[ignore = "needs the last release (tools/testing/released.sh)"]
 async fn a_bootstrap_peer_of_the_last_release_may_start_before_or_after_the_cluster_forms() {
     if only_urd("it mixes releases") || !is_built(Program::LastRelease) {
         return;

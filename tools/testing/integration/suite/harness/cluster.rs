@@ -277,7 +277,7 @@ impl Cluster {
         healthy.unwrap_or_else(|error| panic!("{error}"));
     }
 
-    /// The cluster version that a member reports. `None` from etcd and from the first release.
+    /// The cluster version that a member reports. `None` from etcd.
     pub(crate) fn version(&self, name: &str) -> Option<u64> {
         let answer = http::get(&self.endpoint(name), "/version").ok()?;
         let (_, number) = answer.body.split_once(r#""urdcluster":"#)?;

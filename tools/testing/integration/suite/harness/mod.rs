@@ -43,17 +43,7 @@ pub(crate) enum Program {
     Subject,
     /// etcd, the reference: `URD_TEST_ETCD`, or the installed one.
     Etcd,
-    /// The first release of Urd. Check [`is_built`] before use.
-    FirstRelease,
-    /// The second release of Urd, which is the last one with the B+tree. Check [`is_built`] before
-    /// use.
-    SecondRelease,
-    /// The third release of Urd (0.2.0), which is the last one without histories. Check
-    /// [`is_built`] before use.
-    ThirdRelease,
-    /// The fourth release of Urd (0.3.0). Check [`is_built`] before use.
-    FourthRelease,
-    /// The newest release of Urd. Check [`is_built`] before use.
+    /// The previous release of Urd. Check [`is_built`] before use.
     LastRelease,
 }
 
@@ -64,10 +54,6 @@ impl Program {
                 Some(path) => PathBuf::from(path),
                 None => installed("etcd", "etcd-server"),
             },
-            Program::FirstRelease => releases().join("first/urd"),
-            Program::SecondRelease => releases().join("second/urd"),
-            Program::ThirdRelease => releases().join("third/urd"),
-            Program::FourthRelease => releases().join("fourth/urd"),
             Program::LastRelease => releases().join("last/urd"),
             Program::Subject => std::env::var_os("URD_TEST_SUBJECT")
                 .or_else(|| std::env::var_os("URD_BIN"))
@@ -139,8 +125,7 @@ fn releases() -> PathBuf {
     std::env::var_os("URD_RELEASED").map_or_else(built, PathBuf::from)
 }
 
-/// A value that takes its full length in the log and on the disk. Members compress others once the
-/// cluster version allows it, which is some seconds after their start.
+/// A value that takes its full length in the log and on the disk. Members compress others.
 pub(crate) fn incompressible(bytes: usize) -> Vec<u8> {
     let mut value = vec![0; bytes];
     fastrand::Rng::with_seed(0).fill(&mut value);
