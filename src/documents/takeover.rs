@@ -6,8 +6,8 @@
 //! - `members/MEMBER` is that member's [`TakeoverReport`] as JSON, attached to a lease.
 //! - `roll-call` is empty. `urdctl` puts it before an order, and each running member answers by
 //!   copying the put's revision into its report.
-//! - `order` is `urd` or `etcd`, the [`MemberProgram`] that was last ordered. Only carriers of 0.3.0
-//!   obey it.
+//! - `order` is `urd` or `etcd`, the [`MemberProgram`] that was last ordered. No member obeys
+//!   it. `urdctl` shows it, and its revision tells a late member that the others have its writes.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -76,7 +76,7 @@ impl SwitchOrder {
     ) -> Self {
         Self {
             program,
-            tickets: reports.filter(|it| it.runs != program).filter_map(|it| it.ticket).collect(),
+            tickets: reports.filter(|it| it.runs != program).map(|it| it.ticket).collect(),
         }
     }
 
@@ -104,11 +104,10 @@ pub struct TakeoverReport {
     pub is_prepared: bool,
     /// The revision of the newest roll call that the member has read, or 0.
     pub roll_call: Revision,
-    /// The number by which a [`SwitchOrder`] names this process. Carriers of 0.3.0 have none.
-    pub ticket: Option<u32>,
-    /// The raft term in which the member has changed to its program, or 0. Carriers of 0.3.0 do not
-    /// report it.
-    pub switch_term: Option<u64>,
+    /// The number by which a [`SwitchOrder`] names this process.
+    pub ticket: u32,
+    /// The raft term in which the member has changed to its program, or 0.
+    pub switch_term: u64,
 }
 
 impl TakeoverReport {
@@ -119,8 +118,8 @@ impl TakeoverReport {
             checks,
             is_prepared: false,
             roll_call: Revision(0),
-            ticket: None,
-            switch_term: None,
+            ticket: 0,
+            switch_term: 0,
         }
     }
 

@@ -60,9 +60,9 @@ impl Agent {
 
     /// Publishes this member's report, and returns its next step. May also give an order.
     pub(super) fn poll_cluster(&mut self, mut local: LocalReport) -> Advice {
-        local.report.ticket = Some(self.decider.ticket());
+        local.report.ticket = self.decider.ticket();
         let last_switch = LastSwitch::read(&self.config.data_dir, local.report.runs);
-        local.report.switch_term = Some(last_switch.term);
+        local.report.switch_term = last_switch.term;
         let timeout = if local.report.is_prepared { TIMEOUT_WHILE_PREPARED } else { CALL_TIMEOUT };
         let keys = self
             .read_and_publish(&local, timeout)

@@ -240,8 +240,7 @@ impl Decider {
 /// Whether this member has applied nothing since its own switch, or another one has switched after
 /// its last entry.
 fn is_continued_by_others(seen: &Observation<'_>) -> bool {
-    let is_after =
-        |it: &TakeoverReport| it.switch_term.is_none_or(|term| term >= seen.applied_term);
+    let is_after = |it: &TakeoverReport| it.switch_term >= seen.applied_term;
     let has_left_after = |it: &TakeoverReport| it.runs != seen.own.runs && is_after(it);
     // The former etcd does not report, so its data are the only evidence. An order for Urd is none,
     // because members on older copies are likely to get one.

@@ -31,10 +31,7 @@ use super::last_switch::LastSwitch;
 use super::raft_end::RaftEnd;
 use crate::admission::disk_file;
 use crate::bootstrap;
-use crate::data_dir::{DataDir, DataDirError, StoredIdentity, etcd_paths, has_member, replace};
-
-/// The file among Urd's kept files that has the store's revision at the revert.
-const REVERTED_REVISION_FILE: &str = "reverted-revision";
+use crate::data_dir::{DataDir, DataDirError, StoredIdentity, etcd_paths, has_member};
 
 /// Why a member's data were not converted back to etcd's files.
 #[derive(Debug, Error)]
@@ -177,10 +174,8 @@ impl Revert {
         if drops_v2 || !self.matches_kept_etcd_files(&raft_state) {
             self.export(member, options)?;
         }
-        // Write two files for a later take-over. The raft state shows whether etcd has run since.
-        // The revision makes a carrier of 0.3.0 ignore the order that is still in the keys.
+        // For a later take-over, the raft state shows whether etcd has run since.
         raft_state.write(&state)?;
-        replace(&state, REVERTED_REVISION_FILE, format!("{revision}\n").as_bytes())?;
         LastSwitch { to: MemberProgram::Etcd, term: raft_state.term, revision }
             .write(&self.paths.data_dir)?;
         self.paths.switch_to_etcd()?;

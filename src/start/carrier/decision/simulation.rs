@@ -103,7 +103,7 @@ impl Cluster {
         }
         let own = TakeoverReport {
             is_prepared: carrier.advice == Advice::Prepare,
-            ticket: Some(carrier.decider.ticket()),
+            ticket: carrier.decider.ticket(),
             ..TakeoverReport::new(carrier.runs, String::new(), Vec::new())
         };
         if serving.is_some() {
@@ -113,7 +113,7 @@ impl Cluster {
             carrier.local_orders.clone_from(&self.data.orders);
         }
         if self.are_orders_keys {
-            carrier.local_orders.iter_mut().for_each(|it| it.tickets.extend(own.ticket));
+            carrier.local_orders.iter_mut().for_each(|it| it.tickets.extend([own.ticket]));
         }
         let seen = Observation {
             own: &own,
@@ -304,7 +304,7 @@ fn a_restored_member_does_not_follow_its_former_cluster() {
 #[test]
 fn a_member_does_not_follow_a_majority_on_older_copies() {
     let report = |runs, term| TakeoverReport {
-        switch_term: Some(term),
+        switch_term: term,
         ..TakeoverReport::new(runs, String::new(), Vec::new())
     };
     for (applied_term, others_switch_term, expected) in [
