@@ -22,6 +22,7 @@ use urd_store::lease::Lease;
 use urd_store::migration::{MigratedCompaction, Phase, Settled, Step};
 use urd_store::{Checked, View};
 
+use super::copy::users_step;
 use super::entries::lease_steps;
 use super::host::{MigratingMember, MigrationMeasurement};
 use super::interruption::{Interruption, UntilInterrupted};
@@ -200,7 +201,7 @@ impl<M: MigratingMember> Replicator<M> {
         }
         tracing::info!("users have changed in etcd: taking a snapshot to copy their passwords");
         let snapshot = self.download_snapshot().await?;
-        self.propose_all([self.users_step(&snapshot.database)?]).await
+        self.propose_all([users_step(&snapshot.database)?]).await
     }
 
     /// Whether etcd and the view have the same users, roles and permissions.

@@ -8,7 +8,6 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use urd_base::ids::Revision;
-use urd_base::version::Feature;
 use urd_proto::etcdserverpb::{HashKvRequest, HashKvResponse, RangeRequest, RangeResponse};
 use urd_proto::mvccpb::KeyValue;
 use urd_rpc::method::Method;
@@ -51,9 +50,7 @@ impl<M: MigratingMember> Replicator<M> {
             Err(Interruption::Lost { .. } | Interruption::Diverged { .. }) => Divergence::Data,
             Err(_) => return outcome,
         };
-        if divergence != record.divergence()
-            && self.member.view().members().version().has(Feature::MigrationFences)
-        {
+        if divergence != record.divergence() {
             self.propose_all([Step::Diverged(divergence.into())]).await?;
             match &outcome {
                 Err(reason) if divergence != Divergence::None => {

@@ -6,18 +6,15 @@ use std::time::Instant;
 
 use futures_lite::StreamExt;
 use urd_base::ids::{LeaseId, Revision};
-use urd_base::version::Feature;
 use urd_formats::etcd::bolt::read::Database;
 use urd_formats::etcd::buckets::{self, refused};
 use urd_formats::etcd::{EtcdFileError, restore};
-use urd_proto::authpb::Role;
 use urd_proto::etcdserverpb as pb;
 use urd_rpc::method::Method;
 use urd_store::KeyRecord;
 use urd_store::migration::{
     Change, Clear, Copied, MigratedLease, MigratedUsers, SourceSnapshot, Step,
 };
-use urd_store::watch::{CHANGE_COST_BYTES, for_each_change};
 
 use super::entries::{ChangeEntries, lease_steps};
 use super::host::{MigratingMember, SnapshotFiles};
@@ -27,8 +24,6 @@ use urd_api::migration::leases;
 
 /// The file of the one snapshot that is being downloaded or saved.
 pub(crate) const TEMPORARY_FILE: &str = "etcd-snapshot.part";
-/// Approximate number of copied changes that one raft entry deletes when the copy starts again.
-const CLEARED_PER_ENTRY: usize = 10_000;
 
 /// A downloaded and verified snapshot of etcd.
 pub(crate) struct Download<'a, M: MigratingMember> {
@@ -85,7 +80,7 @@ impl<M: MigratingMember> Replicator<M> {
         let begun = self.member.now();
         let steps = self.snapshot_steps(&download.database)?;
         if self.migration_record()?.revision != 0 {
-            self.clear_copied_data().await?;
+            self.propose_all([Step::Clear(Clear::ALL)]).await?;
         }
         let mut proposals = self.proposals();
         for step in steps {
@@ -124,61 +119,26 @@ impl<M: MigratingMember> Replicator<M> {
         );
         let bytes_max = self.member.request_bytes_max();
         // Copy the users before the data, which their permissions protect.
-        let mut first_steps = vec![self.users_step(database)?, Step::Snapshot(snapshot)];
+        let mut first_steps = vec![users_step(database)?, Step::Snapshot(snapshot)];
         first_steps.extend(lease_steps(&read_leases(database)?, &[], bytes_max));
         let mut entries = ChangeEntries::new(Revision(0), bytes_max);
         entries.raise_source_revision(position.revision);
         let changes = change_steps(database, entries)?;
         Ok(first_steps.into_iter().map(Ok).chain(changes).chain([Ok(Step::Copied(Copied {}))]))
     }
+}
 
-    /// Replaces this cluster's users and roles by those in a snapshot of etcd.
-    pub(crate) fn users_step(&self, database: &Database) -> Result<Step, Interruption> {
-        let version = self.member.view().members().version();
-        let roles: Vec<Role> = restore::messages(database, buckets::AUTH_ROLES)?;
-        let lacks_key = |role: &Role| role.key_permission.iter().any(|it| it.key.is_empty());
-        if !version.has(Feature::InvalidPermissions)
-            && let Some(role) = roles.iter().find(|it| lacks_key(it))
-        {
-            let role = String::from_utf8_lossy(&role.name).into_owned();
-            return Err(Interruption::PermissionWithoutKey { role });
-        }
-        let (is_enabled, revision) = restore::auth(database)?;
-        Ok(Step::Users(MigratedUsers {
-            is_enabled,
-            // Auth revisions begin at 1. The store rejects 0, which means a snapshot without one.
-            revision: revision.max(1),
-            users: restore::messages(database, buckets::AUTH_USERS)?,
-            roles,
-            // Earlier releases do not know this flag in the migration record.
-            is_marked: version.has(Feature::MigrationHold),
-        }))
-    }
-
-    /// Removes the data that this cluster has copied from etcd, by a series of raft entries. This
-    /// release removes all keys at the first entry. The series is for members of earlier releases,
-    /// which remove the revisions up to each entry's `up_to`.
-    async fn clear_copied_data(&self) -> Result<(), Interruption> {
-        let view = self.member.view();
-        let mut proposals = self.proposals();
-        let mut next_revision = Revision(1);
-        while next_revision <= view.revision() {
-            // Skip about `CLEARED_PER_ENTRY` changes. Each costs `CHANGE_COST_BYTES`, and the
-            // visitor adds 0 bytes to that.
-            let budget_bytes = CLEARED_PER_ENTRY * CHANGE_COST_BYTES;
-            next_revision = self.fail_if_damaged(for_each_change(
-                &view,
-                next_revision..view.revision().next(),
-                budget_bytes,
-                |_| Ok(0),
-            ))?;
-            let clear = Clear { up_to: next_revision.0 - 1, is_last: false };
-            proposals.add(Step::Clear(clear)).await?;
-        }
-        // The last entry removes all that is left, including the leases. Its `up_to` is ignored.
-        proposals.add(Step::Clear(Clear { up_to: 0, is_last: true })).await?;
-        proposals.wait_for_all().await
-    }
+/// Replaces this cluster's users and roles by those in a snapshot of etcd.
+pub(crate) fn users_step(database: &Database) -> Result<Step, EtcdFileError> {
+    let (is_enabled, revision) = restore::auth(database)?;
+    Ok(Step::Users(MigratedUsers {
+        is_enabled,
+        // Auth revisions begin at 1. The store rejects 0, which means a snapshot without one.
+        revision: revision.max(1),
+        users: restore::messages(database, buckets::AUTH_USERS)?,
+        roles: restore::messages(database, buckets::AUTH_ROLES)?,
+        is_marked: true,
+    }))
 }
 
 /// Reads the bucket `key` only as far as the steps are taken.

@@ -7,7 +7,6 @@
 
 use urd_base::history::ClusterHistory;
 use urd_base::ids::{Index, Revision};
-use urd_base::version::Feature;
 use urd_store::migration::{Source, Step};
 
 use super::host::MigratingMember;
@@ -18,9 +17,6 @@ impl<M: MigratingMember> Replicator<M> {
     /// Also records the index in the source's log up to which all changes are copied. Fails if the
     /// source lacks changes that were already copied. Returns false if it has no history to check.
     pub(crate) async fn check_and_record_source_history(&self) -> Result<bool, Interruption> {
-        if !self.member.view().members().version().has(Feature::Histories) {
-            return Ok(false);
-        }
         let status = self.source_status().await?;
         // Skip a source that itself still follows another cluster: it gets a new history when it
         // stops following, although it keeps its data.

@@ -4,7 +4,6 @@ use std::path::PathBuf;
 
 use urd_base::history::ClusterHistory;
 use urd_base::ids::Revision;
-use urd_base::version::Feature;
 use urd_formats::etcd::EtcdFileError;
 use urd_rpc::status::Status;
 use urd_store::Damage;
@@ -47,19 +46,8 @@ pub(crate) enum Interruption {
          new cluster with empty data directories"
     )]
     BehindFirstCopy { found: Revision, copied: Revision },
-    #[error(
-        "the source's role {role:?} has a permission without a key, which this cluster could honour until all its members run \
-         this release: start or upgrade them. Or delete the role, create it without that permission, and grant it to its \
-         users again"
-    )]
-    PermissionWithoutKey { role: String },
     #[error("etcd has newer revisions, but its watch does not report them")]
     Silent,
-    #[error(
-        "etcd has a value of about 16 MiB or more after revision {after}, which needs cluster version {}: upgrade all members",
-        Feature::MigrationHold.needs()
-    )]
-    TooLarge { after: Revision },
     #[error("{0}")]
     Refused(String),
     #[error("snapshot of etcd: {0}")]
@@ -77,12 +65,6 @@ pub(crate) enum Interruption {
          starting with {first}"
     )]
     NoRoomToCopy { needed_mib: u64, first: &'static str },
-    #[error(
-        "the source has compacted revisions that this cluster lacks, and copying it again needs \
-         cluster version {}: upgrade all members",
-        Feature::StagedCopies.needs()
-    )]
-    TooOldToCopy,
 }
 
 impl From<Status> for Interruption {

@@ -37,7 +37,6 @@ use std::cell::Cell;
 
 use futures_lite::future::or;
 use urd_base::ids::{LeaseId, Term};
-use urd_base::version::Feature;
 use urd_store::View;
 use urd_store::migration::{Begin, Phase, Step};
 
@@ -47,9 +46,6 @@ use self::state::{LEADER_CHECK_INTERVAL, PAUSE_MAX, PAUSE_MIN, Replicator};
 use urd_api::migration::is_empty;
 use urd_api::migration::source::SourceClient;
 
-/// Amounts to 30 s of waiting for a higher cluster version.
-const VERSION_POLLS_UNTIL_WARNING: u32 = 300;
-
 /// Copies from etcd until the migration has ended, then lets each migrated lease expire once it has
 /// expired at etcd. Returns early if the member stops.
 pub async fn run(member: impl MigratingMember, client: SourceClient) {
@@ -58,7 +54,6 @@ pub async fn run(member: impl MigratingMember, client: SourceClient) {
         member,
         client,
         term: Cell::new(Term(0)),
-        version_polls: Cell::new(0),
         wants_fragments: Cell::new(false),
         next_lease_to_check: Cell::new(LeaseId(i64::MIN)),
         uncopied_position: Cell::new(None),
@@ -124,7 +119,7 @@ impl<M: MigratingMember> Replicator<M> {
     async fn run_phase(&self) -> Result<(), Interruption> {
         let view = self.member.view();
         let Some(record) = view.migration_record().copied() else {
-            return if is_finished(&view) { Ok(()) } else { self.begin_migration(&view).await };
+            return if is_finished(&view) { Ok(()) } else { self.begin_migration().await };
         };
         // A view pins memory and files, and this cluster may follow its source for an unlimited
         // time.
@@ -153,22 +148,8 @@ impl<M: MigratingMember> Replicator<M> {
         }
     }
 
-    /// Proposes the migration's first entry, which names etcd's cluster. While the cluster version
-    /// is too low for that, it only pauses, and the caller tries again.
-    async fn begin_migration(&self, view: &View) -> Result<(), Interruption> {
-        if !view.members().version().has(Feature::Migration) {
-            // Wait for the cluster version to rise, which happens some seconds after all members
-            // have started.
-            self.member.sleep(LEADER_CHECK_INTERVAL).await;
-            self.version_polls.update(|polls| polls + 1);
-            if self.version_polls.get() == VERSION_POLLS_UNTIL_WARNING {
-                tracing::warn!(
-                    "the migration cannot start: a member of this cluster has not started yet, or \
-                     has an older version"
-                );
-            }
-            return Ok(());
-        }
+    /// Proposes the migration's first entry, which names etcd's cluster.
+    async fn begin_migration(&self) -> Result<(), Interruption> {
         let status = self.source_status().await?;
         let cluster_id = status.header.map_or(0, |header| header.cluster_id);
         tracing::info!(

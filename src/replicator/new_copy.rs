@@ -7,7 +7,6 @@
 use std::io::Write;
 
 use urd_base::ids::Revision;
-use urd_base::version::Feature;
 use urd_formats::etcd::export::{ExportPlan, database_bytes};
 use urd_store::View;
 use urd_store::migration::{MigrationRecord, Step};
@@ -25,9 +24,6 @@ impl<M: MigratingMember> Replicator<M> {
     pub(crate) async fn stage_new_copy(&self) -> Result<(), Interruption> {
         let source_bytes = u64::try_from(self.source_status().await?.db_size).unwrap_or(0);
         let view = self.member.view();
-        if !view.members().version().has(Feature::StagedCopies) {
-            return Err(Interruption::TooOldToCopy);
-        }
         let replaced = view.migration_record().ok_or(Interruption::PhaseChanged)?;
         let mut proposals = self.proposals().replacing(Revision(replaced.revision));
         let needed_bytes = self.save_former_copy(view, source_bytes)?;

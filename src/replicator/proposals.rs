@@ -5,8 +5,7 @@ use std::collections::VecDeque;
 use prost::Message;
 use tokio::sync::oneshot;
 use urd_base::ids::{Revision, Term};
-use urd_base::version::Feature;
-use urd_store::migration::{MigrationRequest, StagedStep, Step};
+use urd_store::migration::{Change, MigrationRequest, StagedStep, Step};
 
 use super::host::MigratingMember;
 use super::interruption::Interruption;
@@ -47,13 +46,7 @@ impl<'a, M: MigratingMember> Proposals<'a, M> {
             self.wait_for_oldest().await?;
         }
         if let Step::Changes(request) = &mut step {
-            let version = self.member.view().members().version();
-            if !request.piece.is_empty() && !version.has(Feature::MigrationHold) {
-                return Err(Interruption::TooLarge { after: Revision(request.after) });
-            }
-            if version.has(Feature::CompressedValues) {
-                request.changes.iter_mut().for_each(|change| change.compress(version));
-            }
+            request.changes.iter_mut().for_each(Change::compress);
         }
         let mut request = MigrationRequest { step: Some(step) };
         if let Some((Revision(replaces), count)) = &mut self.staging {

@@ -23,8 +23,6 @@ pub(crate) struct Replicator<M> {
     pub(crate) client: SourceClient,
     /// The term in which the current attempt began.
     pub(crate) term: Cell<Term>,
-    /// Number of checks that have found the cluster version too low to begin the migration.
-    pub(crate) version_polls: Cell<u32>,
     /// Whether the next watch asks etcd to split large responses. It is toggled when a watch stays
     /// silent: etcd needs minutes to split a revision with 200,000 deletions, but cannot send more
     /// than 2 GiB unsplit.

@@ -250,16 +250,14 @@ pub struct MemberAdd {
     /// decide alike.
     #[prost(uint64, tag = "4")]
     pub learners_max: u64,
-    /// Whether the added learner is promoted automatically once it has caught up. Needs
-    /// `Feature::AutoPromotion`.
+    /// Whether the added learner is promoted automatically once it has caught up.
     #[prost(bool, tag = "5")]
     pub auto_promotes: bool,
-    /// The member that this entry removes, because the added learner takes its place; or 0. Needs
-    /// `Feature::Histories`.
+    /// The member that this entry removes, because the added learner takes its place; or 0.
     #[prost(uint64, tag = "6")]
     pub replaces: u64,
     /// The added member's [directory id](urd_base::history::DirectoryId), or 0 if it is not known
-    /// yet. Needs `Feature::Histories`.
+    /// yet.
     #[prost(fixed64, tag = "7")]
     pub directory_id: u64,
 }
@@ -298,10 +296,9 @@ impl Command {
     /// A copy of this put or transaction with compressed values. `None` for other requests, or if
     /// compression saves too little.
     pub fn compressed(&self) -> Option<Self> {
-        let version = SUPPORTED_VERSIONS.highest;
         match self {
-            Self::Put(request) => compressed::put(request, version).map(Self::CompressedPut),
-            Self::Txn(request) => compressed::txn(request, version).map(Self::CompressedTxn),
+            Self::Put(request) => compressed::put(request).map(Self::CompressedPut),
+            Self::Txn(request) => compressed::txn(request).map(Self::CompressedTxn),
             _ => None,
         }
     }

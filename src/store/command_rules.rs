@@ -4,7 +4,6 @@
 //! decided. Members evaluate these rules when they apply an entry, so changing one for an existing
 //! command needs a new cluster version.
 
-use urd_base::version::Feature;
 use urd_proto::etcdserverpb::{PutRequest, TxnRequest};
 
 use super::auth::request::AuthRequest;
@@ -25,10 +24,6 @@ pub struct CommandRules<'a> {
     /// Whether the archive takes the command as evidence that clients use this cluster. Migration
     /// steps count, because they copy the writes of another cluster's clients.
     pub is_client_write: bool,
-    /// The feature that the cluster needs before this kind of command is proposed. Individual
-    /// fields and migration steps may need a later one. `ClusterVersion` has none, because it is
-    /// gated by the versions that the members report.
-    pub feature: Option<Feature>,
 }
 
 /// The data that a command may add. It borrows the request, so that a transaction is walked only
@@ -58,37 +53,19 @@ impl Command {
     #[inline(always)]
     pub fn rules(&self) -> CommandRules<'_> {
         match self {
-            Self::Put(put) => CommandRules {
+            Self::Put(put) | Self::CompressedPut(put) => CommandRules {
                 growth: Growth::Put(put),
                 is_blocked_by_corruption: true,
                 is_allowed_in_migration: false,
                 is_conf_change: false,
                 is_client_write: true,
-                feature: None,
             },
-            Self::CompressedPut(put) => CommandRules {
-                growth: Growth::Put(put),
-                is_blocked_by_corruption: true,
-                is_allowed_in_migration: false,
-                is_conf_change: false,
-                is_client_write: true,
-                feature: Some(Feature::CompressedValues),
-            },
-            Self::Txn(txn) => CommandRules {
+            Self::Txn(txn) | Self::CompressedTxn(txn) => CommandRules {
                 growth: Growth::Txn(txn),
                 is_blocked_by_corruption: true,
                 is_allowed_in_migration: false,
                 is_conf_change: false,
                 is_client_write: true,
-                feature: None,
-            },
-            Self::CompressedTxn(txn) => CommandRules {
-                growth: Growth::Txn(txn),
-                is_blocked_by_corruption: true,
-                is_allowed_in_migration: false,
-                is_conf_change: false,
-                is_client_write: true,
-                feature: Some(Feature::CompressedValues),
             },
             Self::DeleteRange(_) | Self::LeaseRevoke(_) => CommandRules {
                 growth: Growth::None,
@@ -96,7 +73,6 @@ impl Command {
                 is_allowed_in_migration: false,
                 is_conf_change: false,
                 is_client_write: true,
-                feature: None,
             },
             Self::Compaction(_) => CommandRules {
                 growth: Growth::None,
@@ -104,7 +80,6 @@ impl Command {
                 is_allowed_in_migration: false,
                 is_conf_change: false,
                 is_client_write: false,
-                feature: None,
             },
             Self::LeaseGrant(_) => CommandRules {
                 growth: Growth::Lease,
@@ -112,7 +87,6 @@ impl Command {
                 is_allowed_in_migration: false,
                 is_conf_change: false,
                 is_client_write: true,
-                feature: None,
             },
             Self::LeaseCheckpoints(_) | Self::LeaseExpiry(_) => CommandRules {
                 growth: Growth::None,
@@ -120,7 +94,6 @@ impl Command {
                 is_allowed_in_migration: false,
                 is_conf_change: false,
                 is_client_write: false,
-                feature: None,
             },
             Self::V2(request) => CommandRules {
                 growth: if request.may_grow() { Growth::V2(request) } else { Growth::None },
@@ -128,7 +101,6 @@ impl Command {
                 is_allowed_in_migration: false,
                 is_conf_change: false,
                 is_client_write: true,
-                feature: None,
             },
             Self::MemberAdd(_) | Self::MemberRemove(_) | Self::MemberPromote(_) => CommandRules {
                 growth: Growth::None,
@@ -136,27 +108,20 @@ impl Command {
                 is_allowed_in_migration: true,
                 is_conf_change: true,
                 is_client_write: false,
-                feature: None,
             },
             Self::Alarm(_)
             | Self::MemberUpdate(_)
             | Self::MemberPublish(_)
             | Self::V2Expiry(_)
-            | Self::ClusterVersion(_) => CommandRules {
+            | Self::ClusterVersion(_)
+            | Self::Downgrade(_)
+            | Self::Identify(_)
+            | Self::Auth(AuthRequest::Authenticate(_)) => CommandRules {
                 growth: Growth::None,
                 is_blocked_by_corruption: false,
                 is_allowed_in_migration: true,
                 is_conf_change: false,
                 is_client_write: false,
-                feature: None,
-            },
-            Self::Auth(AuthRequest::Authenticate(_)) => CommandRules {
-                growth: Growth::None,
-                is_blocked_by_corruption: false,
-                is_allowed_in_migration: true,
-                is_conf_change: false,
-                is_client_write: false,
-                feature: Some(Feature::Authentication),
             },
             Self::Auth(_) => CommandRules {
                 growth: Growth::None,
@@ -164,7 +129,6 @@ impl Command {
                 is_allowed_in_migration: false,
                 is_conf_change: false,
                 is_client_write: true,
-                feature: Some(Feature::Authentication),
             },
             Self::Migration(_) => CommandRules {
                 growth: Growth::None,
@@ -172,23 +136,6 @@ impl Command {
                 is_allowed_in_migration: true,
                 is_conf_change: false,
                 is_client_write: true,
-                feature: Some(Feature::Migration),
-            },
-            Self::Downgrade(_) => CommandRules {
-                growth: Growth::None,
-                is_blocked_by_corruption: false,
-                is_allowed_in_migration: true,
-                is_conf_change: false,
-                is_client_write: false,
-                feature: Some(Feature::Downgrade),
-            },
-            Self::Identify(_) => CommandRules {
-                growth: Growth::None,
-                is_blocked_by_corruption: false,
-                is_allowed_in_migration: true,
-                is_conf_change: false,
-                is_client_write: false,
-                feature: Some(Feature::Histories),
             },
         }
     }

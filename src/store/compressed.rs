@@ -6,7 +6,6 @@
 
 use bytes::Bytes;
 use memchr::memmem;
-use urd_base::version::{Feature, Version};
 use urd_proto::etcdserverpb::request_op::Request;
 use urd_proto::etcdserverpb::{PutRequest, RequestOp, TxnRequest};
 
@@ -40,16 +39,15 @@ const WORD_PLACE_SCALE: usize = 997;
 /// The length of each sample of [`has_repetitions`].
 const WORD_BYTES: usize = 8;
 
-/// A copy of the put with a compressed value, in a form that the cluster `version` has. `None` if
-/// that saves too little.
-pub fn put(request: &PutRequest, version: Version) -> Option<PutRequest> {
+/// A copy of the put with a compressed value. `None` if that saves too little.
+pub fn put(request: &PutRequest) -> Option<PutRequest> {
     let mut budget_bytes = COMPRESSED_BYTES_PER_REQUEST;
-    let value = compress_and_mark(&request.value, version, &mut budget_bytes)?;
+    let value = compress_and_mark(&request.value, &mut budget_bytes)?;
     Some(PutRequest { value, ..request.clone() })
 }
 
 /// A copy of the transaction with compressed values. `None` if that saves too little.
-pub fn txn(request: &TxnRequest, version: Version) -> Option<TxnRequest> {
+pub fn txn(request: &TxnRequest) -> Option<TxnRequest> {
     if !any_put(request, &|put| put.value.len() >= VALUE_BYTES_MIN) {
         return None;
     }
@@ -57,7 +55,7 @@ pub fn txn(request: &TxnRequest, version: Version) -> Option<TxnRequest> {
     let mut budget_bytes = COMPRESSED_BYTES_PER_REQUEST;
     let mut any_compressed = false;
     for_each_put_mut(&mut request, &mut |put| {
-        let value = compress_and_mark(&put.value, version, &mut budget_bytes);
+        let value = compress_and_mark(&put.value, &mut budget_bytes);
         any_compressed |= value.is_some();
         put.value = value.unwrap_or_else(|| mark_as_plain(&put.value));
     });
@@ -65,19 +63,19 @@ pub fn txn(request: &TxnRequest, version: Version) -> Option<TxnRequest> {
 }
 
 /// `None` if compression saves too little, or the value exceeds the request's remaining budget.
-fn compress_and_mark(value: &[u8], version: Version, budget_bytes: &mut usize) -> Option<Bytes> {
+fn compress_and_mark(value: &[u8], budget_bytes: &mut usize) -> Option<Bytes> {
     if value.len() > *budget_bytes {
         return None;
     }
     *budget_bytes -= value.len();
     let mut marked = vec![0];
-    marked[0] = compress(value, version, &mut marked)? as u8;
+    marked[0] = compress(value, /* has_checksum */ true, &mut marked)? as u8;
     Some(marked.into())
 }
 
 /// Appends the compressed value to `out`. `None` if the value is to stay plain: it is short, or
 /// shrinks too little or too much. The caller must then discard `out`, which may have grown.
-pub(super) fn compress(value: &[u8], version: Version, out: &mut Vec<u8>) -> Option<ValueForm> {
+pub(super) fn compress(value: &[u8], has_checksum: bool, out: &mut Vec<u8>) -> Option<ValueForm> {
     // Two quick estimates spare encrypted values the compression.
     if value.len() < VALUE_BYTES_MIN || looks_random(value) && !has_repetitions(value) {
         return None;
@@ -85,7 +83,7 @@ pub(super) fn compress(value: &[u8], version: Version, out: &mut Vec<u8>) -> Opt
     let len_before = out.len();
     let (numerator, denominator) = COMPRESSED_FRACTION_MAX;
     let bytes_max = value.len() / denominator * numerator;
-    let form = compression::compress(value, bytes_max, version.has(Feature::ValueChecksums), out)?;
+    let form = compression::compress(value, bytes_max, has_checksum, out)?;
     (out.len() - len_before > value.len() / COMPRESSION_RATIO_MAX).then_some(form)
 }
 

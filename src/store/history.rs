@@ -42,7 +42,7 @@ pub struct TermNonce {
     pub number: u64,
 }
 
-/// Records directory ids or a term nonce, or begins a timeline. Needs `Feature::Histories`.
+/// Records directory ids or a term nonce, or begins a timeline.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Identify {
     /// The store's next [`ClusterHistory`], encoded. Empty if the history stays.

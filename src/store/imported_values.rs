@@ -7,8 +7,6 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 
-use urd_base::version::{Feature, Version};
-
 use super::compressed::{VALUE_BYTES_MIN, compress};
 use super::compression::LZ4_BYTES_MIN;
 use super::value::ValueForm;
@@ -24,38 +22,33 @@ pub(super) struct CompressedValue {
     pub(super) has_oldest_form: bool,
 }
 
-/// The shortest form that a member with cluster `version` or an earlier one gives to `value`, since
-/// a snapshot does not say which it had. `None` if all of them leave it plain.
-pub(super) fn shortest_form(value: &[u8], version: Version) -> Option<CompressedValue> {
-    let as_written_by = |version, has_oldest_form| {
+/// The shortest form that a member may have stored `value` in, with a checksum or without, since a
+/// snapshot does not say which it had. `None` if the value stays plain either way.
+pub(super) fn shortest_form(value: &[u8]) -> Option<CompressedValue> {
+    let form_with = |has_checksum, has_oldest_form| {
         let mut bytes = Vec::new();
-        let form = compress(value, version, &mut bytes)?;
+        let form = compress(value, has_checksum, &mut bytes)?;
         Some(CompressedValue { form, bytes, has_oldest_form })
     };
-    let without_checksum = as_written_by(Feature::CompressedValues.needs(), true);
+    let without_checksum = form_with(false, true);
     // The newer form of a short value is the same with a checksum. It can still be the only one
     // that stays within the maximum compression ratio.
-    let is_shortest = without_checksum.is_some() && value.len() < LZ4_BYTES_MIN;
-    if is_shortest || !version.has(Feature::ValueChecksums) {
+    if without_checksum.is_some() && value.len() < LZ4_BYTES_MIN {
         return without_checksum;
     }
-    let with_checksum = as_written_by(version, without_checksum.is_some());
+    let with_checksum = form_with(true, without_checksum.is_some());
     without_checksum.into_iter().chain(with_checksum).min_by_key(|it| it.bytes.len())
 }
 
 /// The [`shortest_form`] of each value, computed by up to `threads_max` threads.
-pub(super) fn shortest_forms(
-    values: &[&[u8]],
-    version: Version,
-    threads_max: usize,
-) -> Vec<Option<CompressedValue>> {
+pub(super) fn shortest_forms(values: &[&[u8]], threads_max: usize) -> Vec<Option<CompressedValue>> {
     let forms: Vec<OnceLock<CompressedValue>> = values.iter().map(|_| OnceLock::new()).collect();
     let next_index = AtomicUsize::new(0);
     let work = || {
         loop {
             let index = next_index.fetch_add(1, Ordering::Relaxed);
             let Some(value) = values.get(index) else { return };
-            if let Some(form) = shortest_form(value, version) {
+            if let Some(form) = shortest_form(value) {
                 forms[index].get_or_init(|| form);
             }
         }
@@ -74,8 +67,6 @@ pub(super) fn shortest_forms(
 
 #[cfg(test)]
 mod tests {
-    use urd_base::version::PREVIOUS_RELEASE;
-
     use super::*;
     use crate::value::StoredValue;
 
@@ -100,18 +91,18 @@ mod tests {
     fn an_imported_value_is_no_longer_than_in_any_member() {
         let mut needs_newer_form = 0;
         for value in values() {
-            let imported = shortest_form(&value, PREVIOUS_RELEASE);
+            let imported = shortest_form(&value);
             let imported_bytes = imported.as_ref().map_or(value.len(), |it| it.bytes.len());
-            for feature in [Feature::CompressedValues, Feature::ValueChecksums] {
+            for has_checksum in [false, true] {
                 let mut written = Vec::new();
-                if compress(&value, feature.needs(), &mut written).is_some() {
-                    assert!(imported_bytes <= written.len(), "{feature:?}");
+                if compress(&value, has_checksum, &mut written).is_some() {
+                    assert!(imported_bytes <= written.len(), "{has_checksum}");
                 }
             }
             let Some(CompressedValue { form, bytes, has_oldest_form }) = imported else { continue };
             assert_eq!(StoredValue::stored(form, &bytes).to_bytes(), value);
-            let older = shortest_form(&value, Feature::CompressedValues.needs());
-            assert!(older.as_ref().is_none_or(|it| it.form == ValueForm::Zstd));
+            let older = compress(&value, false, &mut Vec::new());
+            assert!(older.is_none_or(|it| it == ValueForm::Zstd));
             assert_eq!(has_oldest_form, older.is_some());
             needs_newer_form += usize::from(older.is_none());
         }
@@ -122,10 +113,9 @@ mod tests {
     fn the_number_of_threads_does_not_change_the_result() {
         let values = values();
         let values: Vec<&[u8]> = values.iter().map(Vec::as_slice).collect();
-        let expected: Vec<_> =
-            values.iter().map(|value| shortest_form(value, PREVIOUS_RELEASE)).collect();
+        let expected: Vec<_> = values.iter().map(|value| shortest_form(value)).collect();
         for threads in [1, 2, 7] {
-            assert!(shortest_forms(&values, PREVIOUS_RELEASE, threads) == expected, "{threads}");
+            assert!(shortest_forms(&values, threads) == expected, "{threads}");
         }
     }
 }

@@ -10,7 +10,7 @@ use std::thread;
 use prost::Message;
 use urd_base::ids::{Index, LeaseId, Revision, Term};
 use urd_base::limits::RECEIVED_NUMBER_MAX;
-use urd_base::version::{Feature, PREVIOUS_RELEASE};
+use urd_base::version::Feature;
 use urd_engine::{ChangeId, Checked, Damage, Engine, Residence};
 use urd_proto::authpb;
 use urd_proto::etcdserverpb::AlarmMember;
@@ -225,9 +225,7 @@ impl Loader {
                 return Ok(());
             }
             let values: Vec<&[u8]> = batch.iter().map(ImportedChange::plain_value).collect();
-            // No member is older than the previous release, which reads all its forms regardless of
-            // the cluster version.
-            let mut forms = shortest_forms(&values, PREVIOUS_RELEASE, self.cpus).into_iter();
+            let mut forms = shortest_forms(&values, self.cpus).into_iter();
             for group in batch.chunks(KEYS_PER_LOOK_UP) {
                 let look_ups =
                     self.engine.look_up(group.iter().map(|it| it.key), Residence::Memory)?;

@@ -2,7 +2,7 @@
 //!
 //! The leader copies a lease before its keys. If a key arrives without its lease all the same, the
 //! store creates a *placeholder* with the longest TTL. This happens if the source has revoked the
-//! lease by then, or if the leader runs an earlier release.
+//! lease by then.
 
 use urd_base::ids::LeaseId;
 use urd_base::limits::LEASE_TTL_MAX;

@@ -12,7 +12,6 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use http::{Method, Request, StatusCode};
-use urd_base::version::Feature;
 use urd_rpc::call::ClientInfo;
 use urd_rpc::status::Status;
 use urd_store::View;
@@ -105,9 +104,8 @@ pub(super) async fn admit<N: LogAccess>(
     if !is_write && endpoint_group != EndpointGroup::Auth {
         return Ok(admission);
     }
-    // A guest's key write needs no linearizable read if all members support `is_guest`.
-    let store_checks_guests = node.published().view.members().version().has(Feature::GuestsOfV2);
-    if endpoint_group == EndpointGroup::Keys && admission.user.is_none() && store_checks_guests {
+    // A guest's key write needs no linearizable read, because the store checks it.
+    if endpoint_group == EndpointGroup::Keys && admission.user.is_none() {
         return Ok(Admission { user: None, is_guest: true });
     }
     linearizable(node).await.map_err(|unavailable| Denied::Unavailable(unavailable.into()))?;

@@ -16,7 +16,6 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::{Bytes, BytesMut};
 use urd_base::error::Rejected;
-use urd_base::version::Feature;
 use urd_proto::etcdserverpb::{
     AuthRoleGetRequest, AuthRoleGetResponse, AuthRoleListResponse, AuthStatusResponse,
     AuthUserAddRequest, AuthUserChangePasswordRequest, AuthUserGetRequest, AuthUserGetResponse,
@@ -34,7 +33,6 @@ use urd_store::command::CommandKind;
 use super::access;
 use super::answers::{CallPlan, plan_in_task, until_uncongested};
 use super::requests::decode;
-use super::waits::await_feature;
 use crate::auth::{Passwords, Tokens, new_token};
 use crate::fair_queue::Requester;
 use crate::node::{LogAccess, Tasks, linearizable};
@@ -86,7 +84,7 @@ async fn read_or_prepare_change<N: LogAccess>(
         Method::AuthRoleRevokePermission => AuthRequest::RoleRevokePermission(decode(message)?),
         _ => return serve_read(node, method, message, reply).await.map(CallPlan::Respond),
     };
-    Ok(CallPlan::Propose(CommandKind::Auth, encode(node, &change).await?))
+    Ok(CallPlan::Propose(CommandKind::Auth, encode(node, &change)?))
 }
 
 async fn serve_read<N: LogAccess>(
@@ -155,10 +153,8 @@ fn get_role(
     Ok(Encoded::new(&AuthRoleGetResponse { header, perm: role.permissions() }))
 }
 
-/// Encodes a change of users and roles for the log. First waits briefly for a cluster version that
-/// has authentication. Fails above `--max-request-bytes`.
-pub async fn encode<N: Tasks>(node: &Rc<N>, request: &AuthRequest) -> Result<Bytes, Status> {
-    await_feature(node, Feature::Authentication, "users and roles").await?;
+/// Encodes a change of users and roles for the log. Fails above `--max-request-bytes`.
+pub fn encode<N: Tasks>(node: &Rc<N>, request: &AuthRequest) -> Result<Bytes, Status> {
     let mut message = BytesMut::with_capacity(request.encoded_len());
     request.encode(&mut message);
     if message.len() > node.state().limits.request_bytes {
@@ -298,7 +294,7 @@ async fn login<N: LogAccess>(
                 token: token.clone(),
                 revision: current_auth_revision()?,
             };
-            let message = encode(node, &AuthRequest::Authenticate(request)).await?;
+            let message = encode(node, &AuthRequest::Authenticate(request))?;
             let proposal = response_to(|reply| node.propose(CommandKind::Auth, &message, reply));
             let mut response = proposal.await?;
             // The outcome of the entry has the header. Append the token to it: protobuf decoders

@@ -12,7 +12,6 @@ use prost::Message;
 use urd_base::error::Rejected;
 use urd_base::ids::{MemberId, Revision};
 use urd_base::url;
-use urd_base::version::Feature;
 use urd_proto::etcdserverpb::{
     MemberAddRequest, MemberListRequest, MemberListResponse, MemberUpdateRequest,
 };
@@ -24,7 +23,6 @@ use urd_store::members::Members;
 
 use super::kv::check_size;
 use super::requests::decode;
-use super::waits::await_feature;
 use crate::member_changes::{new_voter, reconfigure};
 use crate::node::{LogAccess, StateAccess};
 use crate::read::WaitingRead;
@@ -34,8 +32,6 @@ const AUTO_PROMOTE_NEEDS_LEARNER: Status = Status {
     message: Cow::Borrowed("etcdserver: urdAutoPromote is for learners: set isLearner, too"),
 };
 
-/// `MemberAdd`. A learner that is to be promoted automatically first waits for a cluster version
-/// that supports this.
 pub fn member_add<N: LogAccess>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
     let validated = decode::<MemberAddRequest>(message).and_then(|request| {
         check_size(node, message)?;
@@ -50,15 +46,7 @@ pub fn member_add<N: LogAccess>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Re
             ..new_voter(&**node, peer_urls)
         }))
     });
-    if !matches!(&validated, Ok(Command::MemberAdd(add)) if add.auto_promotes) {
-        return reconfigure(node, validated, reply);
-    }
-    node.spawn_with(|node| async move {
-        let feature = Feature::AutoPromotion;
-        let feature_support =
-            await_feature(&node, feature, "learners that promote themselves").await;
-        reconfigure(&node, feature_support.and(validated), reply);
-    });
+    reconfigure(node, validated, reply);
 }
 
 pub fn member_remove<N: LogAccess>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {

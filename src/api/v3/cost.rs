@@ -17,7 +17,6 @@ use bytes::Bytes;
 use futures_lite::future::or;
 use urd_base::error::Rejected;
 use urd_base::limits::PROXIED_TXN_ITEMS_MAX;
-use urd_base::version::Feature;
 use urd_proto::etcdserverpb::TxnRequest;
 use urd_proto::etcdserverpb::request_op::Request;
 use urd_proto::txn::{self, Census};
@@ -206,22 +205,6 @@ pub fn decode_proxied_txn(message: &Bytes) -> Result<TxnRequest, Status> {
         return Err(too_many_items(items, PROXIED_TXN_ITEMS_MAX, "a proxy with --namespace"));
     }
     decode_txn(message)
-}
-
-/// Whether a valid transaction with writes nests more deeply than members at the current cluster
-/// version can decode. `txn::PROST_REJECTED_DEPTH` is the least depth that needs
-/// `Feature::DeepTransactions`.
-pub(super) fn is_too_deep_for_cluster<N: StateAccess>(node: &N, message: &Bytes) -> bool {
-    // A short message cannot be nested too deeply: each level of transactions takes four bytes or
-    // more.
-    message.len() >= 4 * txn::PROST_REJECTED_DEPTH
-        && !node.published().view.members().version().has(Feature::DeepTransactions)
-        && Census::of_request(message)
-            .is_some_and(|census| census.depth >= txn::PROST_REJECTED_DEPTH)
-        && decode_txn(message).is_ok_and(|request| {
-            store::validate::txn(&request, node.state().limits.txn_ops).is_ok()
-                && store::has_writes(&request)
-        })
 }
 
 #[cfg(test)]

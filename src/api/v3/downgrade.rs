@@ -11,7 +11,6 @@ use std::rc::Rc;
 use bytes::Bytes;
 use prost::Message;
 use urd_base::error::Rejected;
-use urd_base::version::Feature;
 use urd_proto::etcdserverpb::downgrade_request::DowngradeAction;
 use urd_proto::etcdserverpb::{DowngradeRequest, DowngradeResponse};
 use urd_rpc::encoded::Encoded;
@@ -21,7 +20,6 @@ use urd_store::command::{CommandKind, Downgrade};
 
 use super::answers::{CallPlan, plan_in_task};
 use super::requests::decode;
-use super::waits::await_feature;
 use crate::node::{LogAccess, linearizable};
 
 pub fn downgrade<N: LogAccess>(node: &Rc<N>, message: Bytes, reply: Box<dyn Reply>) {
@@ -63,9 +61,6 @@ async fn plan_downgrade<N: LogAccess>(
             return Ok(CallPlan::Respond(Encoded::new(&response)));
         }
     };
-    // A view keeps its files, so release it before the wait.
-    drop(published);
-    await_feature(node, Feature::Downgrade, "downgrades").await?;
     let change = Downgrade { target, version: cluster_version };
     Ok(CallPlan::Propose(CommandKind::Downgrade, change.encode_to_vec().into()))
 }

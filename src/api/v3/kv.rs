@@ -13,7 +13,6 @@ use prost::Message;
 use urd_base::error::Rejected;
 use urd_base::ids::Revision;
 use urd_base::limits;
-use urd_base::version::{Feature, Version};
 use urd_member::published::Published;
 use urd_proto::etcdserverpb::{CompactionRequest, RangeRequest, RangeResponse, TxnRequest};
 use urd_rpc::encoded::Encoded;
@@ -86,14 +85,10 @@ pub fn put<N: LogAccess>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
         Ok(request) if quota::is_exceeded(node, quota::put_cost(&request)) => {
             quota::refuse(node, reply);
         }
-        Ok(request) => {
-            match encode_compressed(&**node, message, |it| compressed::put(&request, it)) {
-                Some(compressed) => {
-                    node.propose_write(CommandKind::CompressedPut, &compressed, reply)
-                }
-                None => node.propose_write(CommandKind::Put, message, reply),
-            }
-        }
+        Ok(request) => match encode_compressed(&**node, message, || compressed::put(&request)) {
+            Some(compressed) => node.propose_write(CommandKind::CompressedPut, &compressed, reply),
+            None => node.propose_write(CommandKind::Put, message, reply),
+        },
         Err(status) => reply.fail(status),
     }
 }
@@ -121,8 +116,7 @@ pub fn txn<N: LogAccess + MaintenanceAccess>(node: &Rc<N>, message: &Bytes, repl
             Ok(()) if quota::is_exceeded(node, quota::txn_cost(&request)) => {
                 quota::refuse(node, reply);
             }
-            Ok(()) => match encode_compressed(&**node, message, |it| compressed::txn(&request, it))
-            {
+            Ok(()) => match encode_compressed(&**node, message, || compressed::txn(&request)) {
                 Some(compressed) => {
                     node.propose_write(CommandKind::CompressedTxn, &compressed, reply)
                 }
@@ -138,14 +132,12 @@ pub fn txn<N: LogAccess + MaintenanceAccess>(node: &Rc<N>, message: &Bytes, repl
 fn encode_compressed<N: StateAccess, M: Message>(
     node: &N,
     message: &Bytes,
-    compress: impl FnOnce(Version) -> Option<M>,
+    compress: impl FnOnce() -> Option<M>,
 ) -> Option<Bytes> {
     if message.len() < compressed::VALUE_BYTES_MIN || !node.state().limits.compresses_values {
         return None;
     }
-    let version = node.published().view.members().version();
-    let request = version.has(Feature::CompressedValues).then(|| compress(version))??;
-    Some(request.encode_to_vec().into())
+    Some(compress()?.encode_to_vec().into())
 }
 
 /// How often a physical compaction checks whether the revisions are removed.

@@ -34,19 +34,16 @@ pub mod watch;
 use std::rc::Rc;
 
 use urd_base::error::Unavailable;
-use urd_base::version::Feature;
 use urd_proto::etcdserverpb::RangeRequest;
 use urd_rpc::call::Call;
 use urd_rpc::method::Method;
 use urd_rpc::observed::CallObserver;
-use urd_rpc::reply::Reply;
 use urd_rpc::slow::SlowCallDetails;
 
 pub(super) use self::access::identify;
 pub use self::access::log_refusal;
 use self::agent::{QueueAgent, Routes};
 use self::requests::decode;
-use self::waits::await_feature;
 use super::node::HostUpkeep;
 use super::node::{ApiNode, MaintenanceAccess};
 use super::read::WaitingRead;
@@ -99,9 +96,6 @@ fn serve_here<N: ApiNode>(node: &Rc<N>, call: Call) {
         Method::RangeStream => range_stream::call(node, &message, reply),
         Method::Put => kv::put(node, &message, reply),
         Method::DeleteRange => kv::delete_range(node, &message, reply),
-        Method::Txn if cost::is_too_deep_for_cluster(&**node, &message) => {
-            serve_deep_txn(node, message, reply);
-        }
         Method::Txn => kv::txn(node, &message, reply),
         Method::Compact => kv::compact(node, &message, reply),
         Method::Watch => watch::watch(node, needs_leader, credentials, reply),
@@ -164,19 +158,6 @@ fn serve_here<N: ApiNode>(node: &Rc<N>, call: Call) {
             node.spawn(reflection::serve(reply.stream(), node.until_draining()));
         }
     }
-}
-
-/// Serves a deeply nested transaction once the cluster version shows that all members can decode
-/// it.
-#[cold]
-fn serve_deep_txn<N: ApiNode>(node: &Rc<N>, message: bytes::Bytes, reply: Box<dyn Reply>) {
-    node.spawn_with(|node| async move {
-        let feature_name = "writes in transactions that nest 50 levels deep";
-        match await_feature(&node, Feature::DeepTransactions, feature_name).await {
-            Ok(()) => kv::txn(&node, &message, reply),
-            Err(status) => reply.fail(status),
-        }
-    });
 }
 
 /// Whether this member's role lets it serve a call. A learner without `--learner-serves-clients`

@@ -1,20 +1,13 @@
-//! Waits that several services share: for the loss of the leader, for a slow client, and for the
-//! cluster version.
+//! Waits that several services share: for the loss of the leader, and for a slow client.
 
 use std::future::pending;
-use std::rc::Rc;
 use std::time::Duration;
 
 use futures_lite::future::or;
 use urd_base::error::Unavailable;
-use urd_base::version::Feature;
-use urd_rpc::status::{Code, Status};
+use urd_rpc::status::Status;
 
 use crate::node::{LeaderAccess, Tasks, with_timeout};
-
-const VERSION_CHECK_INTERVAL: Duration = Duration::from_millis(20);
-
-const VERSION_CHECKS: u32 = 100;
 
 /// Waits for a reason to end a stream: a lost leader if `needs_leader`, or an aborted migration.
 /// Always yields `Some` status.
@@ -59,31 +52,4 @@ pub(super) async fn unless_stalled<N: Tasks, T>(
         None
     };
     with_timeout(node, timeout, async { Some(ready.await) }, on_timeout).await
-}
-
-/// Waits briefly until the cluster version allows `feature`: a new cluster raises its version only
-/// after its first election. `what` is the feature's name, in the plural, for the error after a
-/// timeout.
-pub(super) async fn await_feature<N: Tasks>(
-    node: &Rc<N>,
-    feature: Feature,
-    what: &str,
-) -> Result<(), Status> {
-    for _ in 0..VERSION_CHECKS {
-        if node.published().view.members().version().has(feature) {
-            return Ok(());
-        }
-        node.sleep(VERSION_CHECK_INTERVAL).await;
-    }
-    let published = node.published();
-    if published.leader.is_none() {
-        return Err(Unavailable::NoLeader.into());
-    }
-    let needed = feature.needs();
-    let version = published.view.members().version();
-    let text = format!(
-        "etcdserver: {what} need cluster version {needed}, and the cluster has version {version}. It is raised some seconds \
-         after all members run a release that understands it: start or remove members that are down, and upgrade older ones"
-    );
-    Err(Status::new(Code::FailedPrecondition, text))
 }

@@ -1,10 +1,9 @@
 //! `--initial-root-password-file`: creates the user `root` and enables authentication, whenever it
 //! is disabled.
 //!
-//! The member proposes etcd's usual requests in one batch, so members of earlier releases can apply
-//! them. They have no caller, and the store rejects such requests once authentication is enabled.
-//! So only the first of several members has an effect, and a member that lags cannot reset a
-//! password.
+//! The member proposes etcd's usual requests in one batch. They have no caller, and the store
+//! rejects such requests once authentication is enabled. So only the first of several members has
+//! an effect, and a member that lags cannot reset a password.
 //!
 //! An existing `root` is replaced: while authentication was disabled, any client could set its
 //! password.
@@ -81,9 +80,9 @@ async fn enable_auth(
     let hashed_password = hash(shard, &Requester::default(), password.clone()).await?;
     let mut root_user_messages = Vec::new();
     for request in root_user_requests(hashed_password) {
-        root_user_messages.push(encode(shard, &request).await?);
+        root_user_messages.push(encode(shard, &request)?);
     }
-    let enable_message = encode(shard, &AuthRequest::Enable(pb::AuthEnableRequest {})).await?;
+    let enable_message = encode(shard, &AuthRequest::Enable(pb::AuthEnableRequest {}))?;
     // Nothing is awaited between these proposals, so they are in one entry. Only the outcome of
     // `Enable` counts: the first request deletes any former `root`, and `Enable` fails unless the
     // others have created the new one with its role.

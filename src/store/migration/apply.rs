@@ -105,7 +105,7 @@ impl Migrator<'_> {
             }
             Step::Stage(request) => {
                 if next_copy::stage(self.engine, &mut migration, request)? {
-                    self.clear_copy(&mut migration, Clear { up_to: 0, is_last: true })?;
+                    self.clear_copy(&mut migration, Clear::ALL)?;
                 }
             }
             Step::Install(number) => return self.install(migration, *number, unwritten),
@@ -426,9 +426,9 @@ impl Migrator<'_> {
         Ok(())
     }
 
-    /// Removes the data that a migration has copied. The leader proposes this as a series of
-    /// `Clear` requests. The first may already remove all keys, since clients cannot read during
-    /// the series. The last also removes the leases.
+    /// Removes the data that a migration has copied. An old log may have a series of `Clear`
+    /// requests. Its first already removes all keys, since clients cannot read during the series,
+    /// and its last also removes the leases.
     fn clear_copy(
         &mut self,
         migration: &mut MigrationRecord,
@@ -437,7 +437,6 @@ impl Migrator<'_> {
         if !matches!(migration.phase(), Phase::Copying | Phase::Following) {
             return Err(Rejected::MigrationMismatch.into());
         }
-        // `up_to` is only validated: earlier releases clear up to that revision in each step.
         if !request.is_last && checked_revision(request.up_to).is_none() {
             return Err(Rejected::MigrationMismatch.into());
         }

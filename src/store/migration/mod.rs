@@ -38,7 +38,6 @@ use std::ops::Range;
 use prost::Message;
 use urd_base::ids::Revision;
 use urd_base::limits::NUMBER_MAX;
-use urd_base::version::Version;
 use urd_engine::{ChangeId, Checked, EngineReader};
 use urd_proto::authpb;
 
@@ -59,8 +58,8 @@ pub struct MigrationRecord {
     pub cluster_id: u64,
     #[prost(enumeration = "Phase", tag = "2")]
     pub phase: i32,
-    /// The source's changes are copied up to this revision. 0: none yet. Negative while the copy is
-    /// cleared to start over.
+    /// The source's changes are copied up to this revision. 0: none yet. Negative within an old
+    /// log's series of [`Clear`] steps.
     #[prost(int64, tag = "3")]
     pub revision: i64,
     #[prost(int64, tag = "4")]
@@ -171,28 +170,28 @@ pub enum Step {
     /// missing.
     #[prost(message, tag = "11")]
     Settled(Settled),
-    /// Lets held leases expire. Needs `Feature::MigrationHold`.
+    /// Lets held leases expire.
     #[prost(message, tag = "12")]
     Release(Release),
-    /// Ends the migration without contacting the source cluster. Needs `Feature::Failover`.
+    /// Ends the migration without contacting the source cluster.
     #[prost(message, tag = "13")]
     Failover(StandbyFailover),
-    /// Records the history of the source cluster. Needs `Feature::Histories`.
+    /// Records the history of the source cluster.
     #[prost(message, tag = "14")]
     Source(Source),
-    /// Ends the migration, and begins a new timeline. Needs `Feature::Histories`.
+    /// Ends the migration, and begins a new timeline.
     #[prost(message, tag = "15")]
     TakeOver(TakeOver),
-    /// Sets [`MigrationRecord::switch_owner`] unless it is set. Needs `Feature::MigrationFences`.
+    /// Sets [`MigrationRecord::switch_owner`] unless it is set.
     #[prost(uint32, tag = "16")]
     SwitchOwner(u32),
-    /// Needs `Feature::MigrationFences`.
+    /// Records whether the source lacks changes that were copied from it.
     #[prost(enumeration = "Divergence", tag = "17")]
     Diverged(i32),
-    /// Stores a step of a new copy. Needs `Feature::StagedCopies`.
+    /// Stores a step of a new copy.
     #[prost(message, tag = "18")]
     Stage(StagedStep),
-    /// Applies the staged step with this number. Needs `Feature::StagedCopies`.
+    /// Applies the staged step with this number.
     #[prost(uint32, tag = "19")]
     Install(u32),
 }
@@ -302,8 +301,7 @@ pub struct Changes {
     #[prost(bool, tag = "5")]
     pub has_more: bool,
     /// A fragment of an encoded [`Changes`] with uncompressed values, used when a single key change
-    /// is too large for one raft entry. If set, `has_more` must be true and `changes` empty. Needs
-    /// `Feature::MigrationHold`.
+    /// is too large for one raft entry. If set, `has_more` must be true and `changes` empty.
     #[prost(bytes = "bytes", tag = "6")]
     pub piece: bytes::Bytes,
 }
@@ -353,10 +351,9 @@ impl Change {
     }
 
     /// Compresses the value of this copied change if it is uncompressed, and if that saves enough.
-    /// The cluster `version` must have `Feature::CompressedValues`.
-    pub fn compress(&mut self, version: Version) {
+    pub fn compress(&mut self) {
         if self.form == ValueForm::Plain as u32
-            && let Some(compressed) = shortest_form(&self.value, version)
+            && let Some(compressed) = shortest_form(&self.value)
         {
             self.form = compressed.form as u32;
             self.value = compressed.bytes.into();
@@ -409,7 +406,7 @@ pub struct MigratedUsers {
     #[prost(message, repeated, tag = "4")]
     pub roles: Vec<authpb::Role>,
     /// Whether to record in [`MigrationRecord::has_users`] that the source's users are copied.
-    /// Needs `Feature::MigrationHold`.
+    /// False only in old logs.
     #[prost(bool, tag = "5")]
     pub is_marked: bool,
 }
@@ -435,13 +432,17 @@ pub struct MigratedCompaction {
 
 #[derive(Clone, Copy, PartialEq, prost::Message)]
 pub struct Clear {
-    /// Only for earlier releases, which clear the copied data in several steps: the revision up to
-    /// which this step clears.
+    /// Only in old logs, which clear the copy in a series of steps: the revision up to which this
+    /// step was meant to clear.
     #[prost(int64, tag = "1")]
     pub up_to: i64,
     /// The last step also removes the leases, and resets the copied revision to 0.
     #[prost(bool, tag = "2")]
     pub is_last: bool,
+}
+
+impl Clear {
+    pub const ALL: Self = Self { up_to: 0, is_last: true };
 }
 
 #[derive(Clone, Copy, PartialEq, prost::Message)]
@@ -460,8 +461,7 @@ pub struct Finish {
     /// etcd's final revision. The migration ends only if the copy has exactly this revision.
     #[prost(int64, tag = "1")]
     pub revision: i64,
-    /// Keeps the copied leases from expiring after the migration ([`Hold`]). Needs
-    /// `Feature::MigrationHold`.
+    /// Keeps the copied leases from expiring after the migration ([`Hold`]).
     #[prost(bool, tag = "2")]
     pub holds_leases: bool,
 }
@@ -487,7 +487,7 @@ pub struct TakeOver {
     #[prost(oneof = "End", tags = "2, 3")]
     pub end: Option<End>,
     /// If set, must equal [`MigrationRecord::undone_switches`]: after any undo since the attempt
-    /// began, its alarms may still be disarmed. Needs `Feature::MigrationFences`.
+    /// began, its alarms may still be disarmed.
     #[prost(uint32, optional, tag = "4")]
     pub undone_switches: Option<u32>,
 }

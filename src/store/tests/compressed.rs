@@ -2,7 +2,6 @@
 
 use bytes::Bytes;
 use urd_base::ids::{Index, Revision, Term};
-use urd_base::version::Version;
 use urd_proto::etcdserverpb::PutRequest;
 use urd_proto::etcdserverpb::request_op::Request;
 use urd_wal::disk::memory::MemoryDisk;
@@ -127,15 +126,18 @@ fn damaged_values_are_found() {
 }
 
 #[test]
-fn the_form_follows_the_cluster_version_and_the_length() {
+fn all_forms_read_and_hash_like_the_plain_value() {
     let mut random = fastrand::Rng::with_seed(1);
     let long_text = Bytes::from(text(20_000).repeat(4));
     let digits: Bytes = (0..80_000).map(|_| random.digit(16) as u8).collect();
-    let cases = [(13, &long_text, 1), (14, &text(9000), 2), (14, &long_text, 3), (14, &digits, 2)];
-    for (version, value, form) in cases {
+    let cases =
+        [(false, &long_text, 1), (true, &text(9000), 2), (true, &long_text, 3), (true, &digits, 2)];
+    for (has_checksum, value, form) in cases {
         let plain = long_put("a", value.clone());
-        let request = crate::compressed::put(&plain, Version(version)).expect("it shrinks");
-        assert_eq!(request.value[0], form);
+        let mut marked = vec![form];
+        let chosen = crate::compressed::compress(value, has_checksum, &mut marked);
+        assert_eq!(chosen.map(|it| it as u8), Some(form));
+        let request = long_put("a", marked.into());
         let mut damaged = request.value.to_vec();
         damaged[2] ^= 1;
         let damaged = PutRequest { value: damaged.into(), ..request.clone() };

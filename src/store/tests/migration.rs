@@ -277,7 +277,7 @@ fn copied_values_can_be_compressed() {
     let mut change = version(2, 0, "a");
     change.value = text(9000);
     let value = change.value.clone();
-    change.compress(urd_base::version::PREVIOUS_RELEASE);
+    change.compress();
     assert!(change.value.len() < value.len());
     let damaged = Change { form: 9, ..change.clone() };
     ok(copy.apply(&step(Step::Changes(changes(1, vec![change])))));

@@ -85,8 +85,7 @@ pub struct V2Request {
     #[prost(bool, tag = "12")]
     pub auth: bool,
     /// The client has not authenticated as a v3 user. The request is rejected if v3 has
-    /// authentication enabled and v2 has not. Needs
-    /// [`Feature::GuestsOfV2`](urd_base::version::Feature::GuestsOfV2).
+    /// authentication enabled and v2 has not.
     #[prost(bool, tag = "13")]
     pub is_guest: bool,
 }

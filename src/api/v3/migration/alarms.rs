@@ -26,8 +26,8 @@ use crate::migration::source::{CALL_TIMEOUT, SourceClient};
 use crate::node::{StateAccess, Tasks};
 
 const MARK: u64 = u16::from_be_bytes(*b"sw") as u64;
-/// The upper half of the ids of releases before 0.4, which disarm any such alarm. These ids name
-/// no owner, so this release disarms none of them.
+/// The upper half of the ids that releases before 0.4 raised. A source keeps the alarms of a
+/// finished switch, so they must still be recognized. They name no owner, so nobody disarms them.
 const OWNERLESS_MARK: u64 = u32::from_be_bytes(*b"urd\0") as u64;
 const FIELD_BITS: u32 = 24;
 const FIELD_MASK: u64 = (1 << FIELD_BITS) - 1;

@@ -6,7 +6,6 @@ use std::time::Duration;
 use futures_lite::future::zip;
 use urd_base::etcd_release::EtcdRelease;
 use urd_base::ids::Revision;
-use urd_base::version::Feature;
 use urd_proto::etcdserverpb::{
     AlarmType, HashKvRequest, HashKvResponse, StatusRequest, StatusResponse,
 };
@@ -38,6 +37,9 @@ const USERS_TIMEOUT: Duration = Duration::from_secs(20);
 /// The largest database that a switch downloads while writes are stopped. It has to do so if etcd
 /// does not report changed passwords.
 const SNAPSHOT_IN_SWITCH_BYTES_MAX: i64 = 64 << 20;
+/// Below this cluster version, a source that is Urd may go on expiring leases after its writes are
+/// stopped, so that a lock could have two holders. etcd reports 0.
+const SOURCE_VERSION_MIN: u32 = 13;
 
 /// Compares `HashKV` of etcd and of this cluster at a revision that both have. Returns the hash if
 /// they agree.
@@ -125,7 +127,7 @@ pub(super) async fn run_checks<N: MaintenanceAccess>(
         etcd_members,
         named_check("alarms of etcd", check_etcd_alarms(&**node, client).await),
         named_check("clients of etcd", Ok(describe_watchers(&watchers::count(client).await))),
-        named_check("members of this cluster", check_own_members(&**node).await),
+        named_check("members of this cluster", check_own_members(&**node)),
         named_check("quota", check_quota(node)),
     ];
     if node.is_auth_enabled()
@@ -199,13 +201,9 @@ async fn check_etcd_members(client: &SourceClient) -> Result<String, String> {
             Ok(status) if status.urd_is_standby => {
                 unusable.push(format!("{endpoint} is itself a standby, and must switch first"));
             }
-            Ok(status)
-                if (1..u32::from(Feature::MigrationFences.needs().0))
-                    .contains(&status.urd_cluster_version) =>
-            {
-                // It would go on expiring leases, so that a lock could have two holders.
+            Ok(status) if (1..SOURCE_VERSION_MIN).contains(&status.urd_cluster_version) => {
                 unusable.push(format!(
-                    "{endpoint} has an old cluster version: upgrade all its members to Urd 0.4.0 or \
+                    "{endpoint} has an old cluster version: upgrade all its members to Urd 0.5.0 or \
                      later, and retry a few seconds after that"
                 ));
             }
@@ -290,21 +288,7 @@ fn describe_watchers(endpoints: &[Watchers]) -> String {
     }
 }
 
-/// A leader of an earlier release would not recognize the alarms, and would abort the switch.
-async fn check_version<N: Tasks>(node: &N) -> Result<(), String> {
-    // The version rises a moment after the last member has started.
-    let begun = node.now();
-    while !node.published().view.members().version().has(Feature::MigrationFences) {
-        if node.now() - begun > LAG_TIMEOUT {
-            let version = Feature::MigrationFences.needs();
-            return Err(format!("a switch needs cluster version {version}: upgrade all members"));
-        }
-        node.sleep(RETRY_PAUSE).await;
-    }
-    Ok(())
-}
-
-async fn check_own_members<N: MaintenanceAccess>(node: &N) -> Result<String, String> {
+fn check_own_members<N: MaintenanceAccess>(node: &N) -> Result<String, String> {
     let published = node.published();
     let member_count = published.view.members().iter().count();
     let peers = node.upkeep().peer_traffic();
@@ -315,9 +299,7 @@ async fn check_own_members<N: MaintenanceAccess>(node: &N) -> Result<String, Str
         .collect();
     match (published.leader, disconnected.is_empty()) {
         (None, _) => Err("there is no leader".to_owned()),
-        (Some(_), true) => {
-            check_version(node).await.map(|()| format!("{member_count}, all connected"))
-        }
+        (Some(_), true) => Ok(format!("{member_count}, all connected")),
         (Some(_), false) => Err(format!("not connected: {}", disconnected.join(", "))),
     }
 }

@@ -158,8 +158,6 @@ async fn release<N: LogAccess>(node: &Rc<N>, _: urdpb::ReleaseRequest) -> Result
 
 /// Also disarms the alarms that a switch to this cluster may have left at etcd. If that fails, `problem` says why.
 async fn abort<N: LogAccess>(node: &Rc<N>, _: urdpb::AbortRequest) -> Result<Encoded, Status> {
-    // Propose no abort without a migration: the cluster may have members that are too old to apply
-    // its entry.
     if node.published().view.migration_record().is_none() {
         return Err(Rejected::NotMigrating.into());
     }

@@ -9,7 +9,6 @@ use std::rc::Rc;
 
 use urd_base::ids::{LeaseId, Revision};
 use urd_base::limits::NUMBER_MAX;
-use urd_base::version::Feature;
 use urd_proto::urdpb::{Check, FinishRequest, FinishResponse};
 use urd_rpc::status::{Code, Status, fixed};
 use urd_store::migration::{End, Leases, StandbyFailover, Step};
@@ -91,8 +90,7 @@ async fn limit_placeholders<N: LogAccess>(
     Ok((!limited.is_empty()).then(|| named_check("leases", Ok(text))))
 }
 
-/// The last revision copied from etcd. Fails without a migration, with an incomplete copy, or with
-/// too old a cluster version.
+/// The last revision copied from etcd. Fails without a migration, or with an incomplete copy.
 async fn copied_revision<N: LogAccess>(node: &Rc<N>) -> Result<Revision, Status> {
     linearizable(node).await?;
     if node.published().view.migration_record().is_some_and(|it| !it.steps_to_install().is_empty())
@@ -108,14 +106,7 @@ async fn copied_revision<N: LogAccess>(node: &Rc<N>) -> Result<Revision, Status>
     let view = &node.published().view;
     let no_migration =
         || precondition_error("no migration is under way: this cluster takes writes");
-    let revision = Revision(view.migration_record().ok_or_else(no_migration)?.revision);
-    if !view.members().version().has(Feature::Failover) {
-        let version = Feature::Failover.needs();
-        return Err(precondition_error(&format!(
-            "this needs cluster version {version}: upgrade all members"
-        )));
-    }
-    Ok(revision)
+    Ok(Revision(view.migration_record().ok_or_else(no_migration)?.revision))
 }
 
 /// Verifies that the migration's source is unreachable, and returns the reason. Fails if the source

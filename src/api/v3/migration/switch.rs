@@ -27,7 +27,6 @@ use prost::Message;
 use urd_base::error::Rejected;
 use urd_base::history::Timeline;
 use urd_base::ids::Revision;
-use urd_base::version::Feature;
 use urd_proto::etcdserverpb::AlarmType;
 use urd_proto::urdpb::{Check, FinishRequest, FinishResponse};
 use urd_rpc::reply::response_to;
@@ -335,15 +334,12 @@ pub(super) async fn set_phase<N: LogAccess>(node: &Rc<N>, phase: Phase) -> Resul
     propose_step(node, Step::SetPhase(SetPhase { phase: phase.into() })).await
 }
 
-/// Ends the migration. If the cluster version allows it, the same entry begins a new timeline.
+/// Ends the migration, and begins a new timeline in the same entry.
 pub(super) async fn take_over<N: LogAccess>(
     node: &Rc<N>,
     end: End,
     undone_switches: Option<u32>,
 ) -> Result<(), Status> {
-    if !node.published().view.members().version().has(Feature::Histories) {
-        return propose_step(node, end.into()).await;
-    }
     let Timeline(timeline) = Timeline::from_random(node.random_number());
     propose_step(node, Step::TakeOver(TakeOver { timeline, end: Some(end), undone_switches })).await
 }

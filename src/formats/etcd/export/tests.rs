@@ -5,7 +5,6 @@ use std::os::unix::fs::FileExt;
 
 use urd_base::history::{ClusterHistory, Origin, Timeline};
 use urd_base::ids::{Index, Revision, Term};
-use urd_base::version::PREVIOUS_RELEASE;
 use urd_engine::AllowedJobs;
 use urd_proto::authpb;
 use urd_proto::etcdserverpb::request_op::Request;
@@ -276,7 +275,7 @@ fn restored_and_converted_data_take_no_more_space_than_their_source() {
     for (number, value) in short_values.chain([document.as_bytes()]).enumerate() {
         let (key, value) = (number.to_string().into(), value.to_vec().into());
         let request = PutRequest { key, value, ..PutRequest::default() };
-        let request = urd_store::compressed::put(&request, PREVIOUS_RELEASE).expect("it shrinks");
+        let request = urd_store::compressed::put(&request).expect("it shrinks");
         feed.apply(&Command::CompressedPut(request));
     }
     let source = feed.store.publish();
