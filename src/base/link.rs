@@ -37,31 +37,8 @@ impl LinkCause {
         [Self::Tls, Self::Repairing, Self::Other].into_iter().find(|it| *it as u32 == number)
     }
 
-    /// Only for a failure that arrives without a cause: a failed response, or a report or diagnosis
-    /// of release 0.4.0.
-    pub fn from_received_text(text: &str) -> Self {
-        match text {
-            REPAIRING_RESPONSE => Self::Repairing,
-            _ if text.contains(" certificate") => Self::Tls,
-            _ => Self::Other,
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_texts_of_earlier_releases_keep_their_causes() {
-        for (text, cause) in [
-            ("the member repairs its files", LinkCause::Repairing),
-            ("m1:2380: the certificate or one of its CAs is revoked", LinkCause::Tls),
-            ("m1:2380: Connection refused (os error 111)", LinkCause::Other),
-        ] {
-            assert_eq!(LinkCause::from_received_text(text), cause);
-            assert_eq!(LinkCause::from_number(cause as u32), Some(cause));
-        }
-        assert_eq!(LinkCause::from_number(0), None);
+    /// A peer's failed response has only a text.
+    pub fn of_failed_response(text: &str) -> Self {
+        if text == REPAIRING_RESPONSE { Self::Repairing } else { Self::Other }
     }
 }

@@ -128,8 +128,7 @@ impl<T> EndpointConnection<T> {
     }
 
     /// Whether the member asks its clients to move to other members. It reports that as NOT_SERVING
-    /// of a special name in gRPC's health check. etcd and earlier releases of Urd respond with an
-    /// error.
+    /// of a special name in gRPC's health check. etcd responds with an error.
     pub async fn sheds_clients(&self) -> Result<bool, Status> {
         let request = HealthCheckRequest { service: urd_proto::NEW_CLIENTS_SERVICE.to_owned() };
         let response: HealthCheckResponse =

@@ -59,7 +59,7 @@ pub struct Finding {
     pub summary: String,
     /// The id of the member that seems to be down, for [`Check::Member`].
     pub absent_member: Option<String>,
-    /// Why its peers cannot reach that member. Read it with [`Finding::is_absent_because`].
+    /// Why its peers cannot reach that member.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub link_causes: Vec<LinkCause>,
     pub evidence: Vec<String>,
@@ -159,14 +159,6 @@ impl Diagnosis {
 }
 
 impl Finding {
-    #[must_use]
-    pub fn is_absent_because(&self, cause: LinkCause) -> bool {
-        if self.absent_member.is_some() && self.link_causes.is_empty() {
-            return self.evidence.iter().any(|it| LinkCause::from_received_text(it) == cause);
-        }
-        self.link_causes.contains(&cause)
-    }
-
     #[must_use]
     pub fn down(self) -> Self {
         Self { severity: Severity::Down, ..self }

@@ -138,7 +138,6 @@ pub struct HealthReport {
     pub archive_needs_name: bool,
     #[prost(bool, tag = "15")]
     pub awaits_checkpoint: bool,
-    // Release 0.4.0 sends its free disk space with the tag 16.
     #[prost(uint64, tag = "17")]
     pub missing_snapshot_bytes: u64,
     #[prost(message, repeated, tag = "18")]
@@ -199,8 +198,7 @@ impl LinkReport {
 
     pub(crate) fn failure(&self) -> Option<LinkFailure> {
         let text = self.error.clone()?;
-        let cause = LinkCause::from_number(self.cause)
-            .unwrap_or_else(|| LinkCause::from_received_text(&text));
+        let cause = LinkCause::from_number(self.cause).unwrap_or(LinkCause::Other);
         Some(LinkFailure { cause, text })
     }
 }

@@ -80,7 +80,7 @@ impl From<RequestError> for LinkFailure {
             RequestError::Refused(PeerRefusal { reason: RefusalReason::NotAllowed, .. }) => {
                 LinkCause::Tls
             }
-            RequestError::Failed(text) => LinkCause::from_received_text(text),
+            RequestError::Failed(text) => LinkCause::of_failed_response(text),
             RequestError::Refused(_)
             | RequestError::UnknownPeer(_)
             | RequestError::TimedOut

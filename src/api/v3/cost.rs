@@ -26,7 +26,6 @@ use urd_rpc::method::Method;
 use urd_rpc::observed::{CallEnding, CallObserver};
 use urd_rpc::reply::unless_cancelled;
 use urd_rpc::status::{Code, Status};
-use urd_store as store;
 
 use super::requests::{LIGHT_BYTES_MAX, LIGHT_REQUEST_ITEMS_MAX, decode_txn, is_heavy, malformed};
 use crate::fair_queue::{FairQueue, Lane, LaneGuard, Requester};
@@ -248,9 +247,9 @@ mod tests {
         for _ in 0..200 {
             let txn = random(&mut rng, 4, &mut 0);
             let ops = Census::of_request(&txn.encode_to_vec()).unwrap().ops;
-            assert_ne!(store::validate::txn(&txn, ops), Err(Rejected::TooManyOps));
+            assert_ne!(urd_store::validate::txn(&txn, ops), Err(Rejected::TooManyOps));
             if let Some(less) = ops.checked_sub(1) {
-                assert_eq!(store::validate::txn(&txn, less), Err(Rejected::TooManyOps));
+                assert_eq!(urd_store::validate::txn(&txn, less), Err(Rejected::TooManyOps));
             }
         }
     }

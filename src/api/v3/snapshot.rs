@@ -48,8 +48,8 @@ const DOWNLOAD_BYTES: usize = 3 << 20;
 /// `Snapshot`: streams this member's data as a database file of etcd. It measures the file first,
 /// since each response says how many bytes remain.
 ///
-/// With `needs_leader`, the first response has a header. etcd and earlier releases send none, so it
-/// tells `urdctl` that the member has [caught up](snapshot_barrier).
+/// With `needs_leader`, the first response has a header. etcd sends none, so it tells `urdctl`
+/// that the member has [caught up](snapshot_barrier).
 pub(super) fn snapshot<N: MaintenanceAccess + LeaderAccess>(
     node: &Rc<N>,
     needs_leader: bool,

@@ -94,7 +94,6 @@ impl Facts {
         self.reports().find_map(|(member, report)| (member == id).then_some(report))
     }
 
-    /// Members of earlier releases have none.
     pub(super) fn health(&self) -> impl Iterator<Item = (MemberId, &HealthReport)> + Clone {
         self.reports().filter_map(|(id, report)| Some((id, report.health.as_ref()?)))
     }

@@ -61,7 +61,7 @@ fn versions(facts: &Facts) -> Option<Finding> {
             )
             .advise(
                 "Remove --force-new-cluster from any member that has it, because a restart with it \
-                 can split the cluster. Releases before 0.4 do not report this flag",
+                 can split the cluster",
             )
             .advise("Install the same version on all members")
             .advise(facts.restart_advice()),
@@ -200,8 +200,7 @@ fn has_backup(facts: &Facts) -> bool {
 
 /// A member forgets its clients' snapshots when it restarts.
 fn would_know_of_backup(facts: &Facts) -> bool {
-    let remembers =
-        |it: &MemberReport| it.health.is_some() && uptime_seconds(it) >= BACKUP_AGE_SECONDS_MAX;
+    let remembers = |it: &MemberReport| uptime_seconds(it) >= BACKUP_AGE_SECONDS_MAX;
     let reports = &facts.details.reports;
     !reports.is_empty() && reports.iter().all(|it| it.report.as_ref().is_ok_and(remembers))
 }
@@ -219,16 +218,10 @@ fn snapshots(facts: &Facts) -> Option<Finding> {
 
 /// Cautions, and what could not be checked.
 pub(super) fn notes(facts: &Facts) -> Vec<String> {
-    let older = facts.reports().filter(|(_, it)| it.health.is_none());
-    let mut notes: Vec<_> = older
-        .map(|(id, it)| {
-            format!("{} runs Urd {}, which supports only some checks", facts.name(id), it.version)
-        })
-        .collect();
     let is_old = |it: &MemberReport| {
         it.upkeep.is_some_and(|it| it.has_archive && it.archive_age > ARCHIVE_DELAY_SECONDS_MAX)
     };
-    let fixed = [
+    let notes = [
         (
             facts.reports().any(|(_, it)| is_old(it)) && archives(facts).is_none(),
             "An archive is over 15 minutes behind because of its --archive-interval, so raise the \
@@ -252,6 +245,5 @@ pub(super) fn notes(facts: &Facts) -> Vec<String> {
              they restart",
         ),
     ];
-    notes.extend(fixed.into_iter().filter(|(applies, _)| *applies).map(|(_, it)| it.to_owned()));
-    notes
+    notes.into_iter().filter(|(applies, _)| *applies).map(|(_, it)| it.to_owned()).collect()
 }

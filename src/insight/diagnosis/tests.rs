@@ -246,5 +246,5 @@ fn the_cause_of_a_link_failure_counts_whatever_its_text() {
     facts.details.reports[2].report = Err(failure(LinkCause::Other));
     let link = LinkReport::new(MemberId(2), false, Some(failure(LinkCause::Tls)));
     health(&mut facts, 1).links.push(link);
-    assert!(findings(&facts).iter().any(|it| it.is_absent_because(LinkCause::Tls)));
+    assert!(findings(&facts).iter().any(|it| it.link_causes.contains(&LinkCause::Tls)));
 }

@@ -113,8 +113,6 @@ async fn collect(
     Arc::new(reports)
 }
 
-/// Requests the report of `member`. Earlier releases do not know this request, and respond with an
-/// error.
 pub async fn request(
     transport: &PeerTransport,
     member: MemberId,

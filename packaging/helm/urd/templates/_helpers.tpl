@@ -81,7 +81,7 @@ http{{ if include "urd.peerTls" . }}s{{ end }}
 {{/* "true" if a hook removes members before this upgrade. */}}
 {{- define "urd.removesMembersFirst" -}}
 {{- $isShrinking := lt (int .Values.members) (include "urd.membersBefore" . | int) -}}
-{{- if and (or .Values.removeMembersFirst $isShrinking) (not (include "urd.isImageOld" .)) }}true{{ end -}}
+{{- if or .Values.removeMembersFirst $isShrinking }}true{{ end -}}
 {{- end -}}
 
 {{/* As JSON. It spells out Kubernetes' default, which server-side apply could otherwise not remove for a change to OnDelete. */}}
@@ -96,11 +96,6 @@ http{{ if include "urd.peerTls" . }}s{{ end }}
 {{/* An upgrade that keeps this checksum restarts no member. */}}
 {{- define "urd.rolloutChecksum" -}}
 {{- print (include "urd.memberPod" . | fromYaml | toJson) (include "urd.updateStrategy" .) | sha256sum -}}
-{{- end -}}
-
-{{/* "true" if the image is of a release before 0.3.0. */}}
-{{- define "urd.isImageOld" -}}
-{{- if regexMatch "^v?0\\.[12]\\.0$" .Values.image.tag }}true{{ end -}}
 {{- end -}}
 
 {{/* The host names in a certificate, as JSON. The argument is a list: the context, and `server` or `peer`. */}}

@@ -38,15 +38,9 @@
 {{- if and .Values.auth.rootSecretKey (not .Values.auth.rootSecret) }}
 {{- fail "auth.rootSecretKey needs auth.rootSecret" }}
 {{- end }}
-{{- /* These releases ignore the variable with root's password. They may only continue a cluster that has authentication. */}}
-{{- if and .Values.auth.enabled (include "urd.isImageOld" .) }}
-{{- if not (lookup "apps/v1" "StatefulSet" .Release.Namespace $name | toJson | contains "ETCDCTL_PASSWORD") }}
-{{- fail (printf "image.tag=%s cannot enable authentication by itself: use 0.3.0 or later, or the chart of that release" .Values.image.tag) }}
-{{- end }}
-{{- end }}
-{{- $changes := and $before (ne $before $members) }}
-{{- if and (include "urd.isImageOld" .) (or .Values.survivor $restore $archive .Values.removeMembersFirst (and $changes $isNew)) }}
-{{- fail (printf "backup, restore, survivor and a change of members need 0.3.0 or later, but image.tag is %s" .Values.image.tag) }}
+{{- /* Old images ignore some of the chart's settings, such as root's password. */}}
+{{- if regexMatch "^v?0\\.[1-4]\\.0$" (toString .Values.image.tag) }}
+{{- fail (printf "image.tag=%s is too old for this chart: use 0.5.0 or later, or the chart of that release" .Values.image.tag) }}
 {{- end }}
 {{- with lookup "v1" "ConfigMap" .Release.Namespace (print $name "-cluster") }}
 {{- if ne (contains "=https://" .data.ETCD_INITIAL_CLUSTER) (not (empty $peerTls)) }}

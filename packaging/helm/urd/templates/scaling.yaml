@@ -39,7 +39,6 @@ podFailurePolicy:
 
 {{- $pod := include "urd.scalingPod" (list .) }}
 {{- $suffix := print "-scale-" (print $pod .Values.survivor .Release.Revision | sha256sum | trunc 4) }}
-{{- if not (include "urd.isImageOld" .) }}
 # This is no hook: with --wait, Helm would run one only after the new pods are ready, and they wait for it.
 # A Job cannot be changed, so each revision has another one. For Argo CD all revisions are the first, so values count, too.
 apiVersion: batch/v1
@@ -50,7 +49,6 @@ spec:
   {{- include "urd.failWhenSuperseded" . | nindent 2 }}
   template:
     {{- $pod | nindent 4 }}
-{{- end }}
 
 {{- if include "urd.removesMembersFirst" . }}
 ---

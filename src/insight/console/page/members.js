@@ -66,9 +66,7 @@ function state(member) {
   if (member.connected === false) return ["bad", "unreachable"];
   if (isRepairing(member)) return ["warn", "repairs its files"];
   if (member.report?.damaged) return ["bad", "damaged files"];
-  if (!member.error) return ["good", ""];
-  const isOlder = /unknown kind|no such question/.test(member.error);
-  return isOlder ? ["good", "earlier version, no report"] : ["warn", member.error];
+  return member.error ? ["warn", member.error] : ["good", ""];
 }
 
 function row(member, isOwn) {

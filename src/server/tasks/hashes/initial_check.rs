@@ -54,7 +54,7 @@ enum PeerData {
 #[derive(Clone, Copy)]
 struct StorePosition {
     applied: Index,
-    /// 0 if it is unknown: earlier releases do not report it.
+    /// 0 if the peer has sent no report.
     revision: Revision,
 }
 

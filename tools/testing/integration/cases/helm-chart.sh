@@ -63,7 +63,7 @@ helm lint --strict "$top/packaging/helm/urd" > "$T/helm.log" 2>&1 || wrong "$(ca
 refused '1, 3, 5 or 7' members=2
 refused replicas replicas=3
 refused 'needs tls.serverSecret' tls.clientSecret=client
-refused 'cannot enable authentication' image.tag=0.2.0
+refused 'too old for this chart' image.tag=0.2.0
 refused 'needs backup.bucket' restore=newest
 refused 'write newest' backup.bucket=s3://b/p,restore=yesterday
 refused 'needs backup.secret' backup.bucket=s3://b/p,backup.recipient=age1x

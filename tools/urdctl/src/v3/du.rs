@@ -31,7 +31,7 @@ pub(crate) async fn run(global: &Global, args: DuArgs) -> Result<(), Failure> {
                 Rejected::PermissionDenied.text(),
                 "name a prefix that you may read, or log in as root",
             )
-            .advise_on("Unimplemented", "for etcd or Urd before 0.4, run `urdutl du` on a snapshot")
+            .advise_on("Unimplemented", "for etcd, run `urdutl du` on a snapshot")
     })?;
     print(if is_json { format!("{}\n", usage::json(&measured)) } else { usage::text(&measured) })
 }

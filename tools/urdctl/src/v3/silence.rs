@@ -22,7 +22,7 @@ async fn ask(connector: Connector) -> Option<String> {
     let response = get(&format!("{}?brief", diagnosis::PATH)).await?;
     let diagnosis = serde_json::from_slice::<Diagnosis>(&response.body).ok();
     let Some(diagnosis) = diagnosis.filter(|_| response.status == 200) else {
-        // etcd, or an earlier release.
+        // etcd has no diagnosis.
         let has_no_leader =
             String::from_utf8_lossy(&get("/health").await?.body).contains("NO LEADER");
         return has_no_leader.then(|| "is running, but has no leader".to_owned());

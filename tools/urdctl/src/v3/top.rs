@@ -81,7 +81,7 @@ pub(crate) async fn run(global: &Global, args: TopArgs) -> Result<(), Failure> {
             Ok(_) => {}
             Err(failure) if has_drawn => print(format!("{CLEAR_SCREEN}Retrying: {failure}\n"))?,
             Err(failure) => {
-                return Err(failure.advise_on("Unimplemented", "top needs Urd 0.4 or later"));
+                return Err(failure.advise_on("Unimplemented", "top needs a member that runs Urd"));
             }
         }
         tokio::time::sleep(REFRESH_INTERVAL).await;

@@ -26,7 +26,7 @@ enum NoAnswer {
     Closed(String),
     /// A process responds, but the TLS handshake fails.
     Rejected(String),
-    /// Something responds, such as etcd, a proxy or an earlier release.
+    /// Something responds, such as etcd or a proxy.
     Unsupported(String),
 }
 
@@ -234,7 +234,7 @@ impl Inquiry<'_> {
             }
             _ => Err(NoAnswer::Unsupported(format!(
                 "{endpoint} gave no diagnosis (HTTP status {}). Use the client URL of a member \
-                 that runs Urd 0.4 or later",
+                 that runs Urd",
                 response.status
             ))),
         }

@@ -109,7 +109,7 @@ fn correct_for_partition(best: &mut Diagnosis, answers: &[Answer]) {
 /// A member with an expired certificate looks dead, but only a running process fails a handshake.
 pub(super) fn correct_for_tls_errors(diagnosis: &mut Diagnosis, is_client_rejected: bool) {
     let mut absences = diagnosis.findings.iter().filter(|it| it.absent_member.is_some());
-    if absences.any(|it| is_client_rejected || it.is_absent_because(LinkCause::Tls)) {
+    if absences.any(|it| is_client_rejected || it.link_causes.contains(&LinkCause::Tls)) {
         withdraw_last_resorts(diagnosis);
         let note = "A member that seems to be down may be running. Fix the TLS errors, and check \
             again before you give up on it";
@@ -191,15 +191,12 @@ mod tests {
     #[test]
     fn a_peer_that_fails_a_handshake_is_running() {
         for (cause, error, last_resorts) in [
-            (Some(LinkCause::Tls), "reworded", 0),
-            (Some(LinkCause::Other), "no route to certificate-store", 1),
-            // Release 0.4.0 sends no cause.
-            (None, "Connection refused", 1),
-            (None, "the certificate expired", 0),
+            (LinkCause::Tls, "reworded", 0),
+            (LinkCause::Other, "no route to certificate-store", 1),
         ] {
             let mut diagnosis = reconciled(true, running("2"));
             diagnosis.findings[0].evidence.push(error.into());
-            diagnosis.findings[0].link_causes.extend(cause);
+            diagnosis.findings[0].link_causes.push(cause);
             correct_for_tls_errors(&mut diagnosis, false);
             assert_eq!(diagnosis.findings[0].steps.len(), last_resorts);
         }

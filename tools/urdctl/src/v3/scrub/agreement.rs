@@ -13,7 +13,7 @@ use crate::failure::Failure;
 use crate::go;
 use crate::output::print_report;
 use crate::v3::client::Client;
-use crate::v3::methods::{HASH_KV, REPAIR_HASH_KV, STATUS};
+use crate::v3::methods::{REPAIR_HASH_KV, STATUS};
 
 /// Attempts to get hashes of the same revisions. A compaction between two members' hashes spoils
 /// one.
@@ -29,7 +29,7 @@ pub(super) struct Scrubbed {
 }
 
 impl Scrubbed {
-    /// The member's origin and timeline. `None` if its release or its cluster has no history.
+    /// The member's origin and timeline. `None` if its cluster has no history yet.
     fn history(&self) -> Option<ClusterHistory> {
         let origin = Origin::unless_zero(self.response.origin)?;
         Some(ClusterHistory::new(origin, Timeline(self.response.timeline)))
@@ -164,13 +164,11 @@ async fn hash_all(
     revision: i64,
 ) -> Result<Option<Vec<HashKvResponse>>, Failure> {
     let mut tasks = Vec::new();
-    for (member, client) in members.iter().zip(clients) {
+    for client in clients {
         let client = Rc::clone(client);
-        // A learner may refuse etcd's method, and gets Urd's. Voters get etcd's, which earlier
-        // releases of Urd have too.
-        let method = if member.is_learner { REPAIR_HASH_KV } else { HASH_KV };
+        // A learner may refuse etcd's `HashKV`.
         tasks.push(tokio::task::spawn_local(async move {
-            client.call_within(None, &method, &HashKvRequest { revision }).await
+            client.call_within(None, &REPAIR_HASH_KV, &HashKvRequest { revision }).await
         }));
     }
     let mut hashes = Vec::new();
@@ -199,7 +197,7 @@ mod tests {
     #[test]
     fn another_origin_or_timeline_is_a_difference() {
         assert_eq!(different_histories(&[member(1, 2), member(1, 2)]), None);
-        assert_eq!(different_histories(&[member(0, 0), member(1, 2)]), None, "an earlier release");
+        assert_eq!(different_histories(&[member(0, 0), member(1, 2)]), None, "no history yet");
         assert!(different_histories(&[member(1, 2), member(3, 2)]).is_some());
         let text = different_histories(&[member(0, 0), member(1, 2), member(1, 3)]).unwrap();
         assert!(text.contains("m13 has origin 0000000000000001, timeline 0000000000000003"));

@@ -140,7 +140,6 @@ async fn scrub_member(
             return Ok(None);
         }
     };
-    // Zero means unknown: earlier releases do not report it.
     let since_repair = Duration::from_millis(response.milliseconds_since_repair);
     if !response.damage.is_empty() {
         print_report(format!("{endpoint} is damaged: {}\n", response.damage))?;
@@ -149,7 +148,7 @@ async fn scrub_member(
             "{endpoint} refuses other members: {}\n",
             response.conflicts.join("\n")
         ))?;
-    } else if !since_repair.is_zero() && since_repair < command_started_at.elapsed() {
+    } else if since_repair < command_started_at.elapsed() {
         print_report(format!(
             "{endpoint} was damaged, and has just repaired its files; see its log\n"
         ))?;
