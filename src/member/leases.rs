@@ -149,9 +149,7 @@ impl LeaseService {
             for change in changes {
                 self.lessor.apply_change(now, *change);
             }
-        } else if driver.published().migration_record().is_none() {
-            // During a migration the source cluster expires the leases, so the lessor starts only
-            // afterwards.
+        } else if driver.published().owns_leases() {
             self.lessor.promote(now, driver.node().term(), driver.published())?;
         }
         Ok(())

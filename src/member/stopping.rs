@@ -59,8 +59,8 @@ impl Stopping {
     ) -> bool {
         if !leases.lessor.leads() {
             // A new leader's lessor starts only after its predecessors' entries are applied, so the
-            // shutdown waits. During a migration there are no TTLs to save.
-            return driver.published().migration_record().is_some();
+            // shutdown waits. The TTLs of another cluster's leases need no saving.
+            return !driver.published().owns_leases();
         }
         if !std::mem::replace(&mut self.has_begun_saving_leases, true) {
             leases.lessor.checkpoint_all();

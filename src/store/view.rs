@@ -87,6 +87,29 @@ impl View {
         self.0.state.migration_record.as_deref()
     }
 
+    /// Whether this cluster expires its leases. During a migration the source does.
+    pub fn owns_leases(&self) -> bool {
+        self.migration_record().is_none()
+    }
+
+    /// Whether this cluster decides when to compact. During a migration it repeats the source's
+    /// compactions.
+    pub fn owns_compactions(&self) -> bool {
+        self.migration_record().is_none()
+    }
+
+    /// Whether members must have equal data at equal revisions. A migration changes data without a
+    /// new revision.
+    pub fn has_comparable_revisions(&self) -> bool {
+        self.migration_record().is_none()
+    }
+
+    /// Whether etcd could continue with this data. It cannot continue a migration, whose copy may
+    /// be incomplete.
+    pub fn is_self_contained(&self) -> bool {
+        self.migration_record().is_none()
+    }
+
     /// The hold on migrated leases, if there is one.
     pub fn lease_hold(&self) -> Option<Hold> {
         self.0.state.hold

@@ -36,7 +36,7 @@ pub async fn run(shard: Rc<ServerShard>, mode: AutoCompaction) {
         if let Some(revision) = due_revision
             && revision > published.view.compacted()
             && leads
-            && published.view.migration_record().is_none()
+            && published.view.owns_compactions()
         {
             tracing::info!(revision = revision.0, "automatic compaction");
             let request = CompactionRequest { revision: revision.0, physical: false };

@@ -108,7 +108,7 @@ pub(super) fn data_for_etcd(view: &View, version: &str) -> TakeoverCheck {
         Ok(false)
     };
     let outcome = match has_v2_keys {
-        _ if view.migration_record().is_some() => {
+        _ if !view.is_self_contained() => {
             Err("the cluster follows another one: finish that migration".to_owned())
         }
         Err(damage) => Err(format!("{damage}: run `urdctl scrub`")),

@@ -201,9 +201,8 @@ impl Revert {
         let RevertedMember { identity, hard_state, mut store, tail } = member;
         // Take the view first: translating the uncommitted entries applies them to the store.
         let view = store.view();
-        // The data are incomplete before a joining member's first snapshot, and during a migration
-        // from etcd.
-        if view.members().is_empty() || view.migration_record().is_some() {
+        // A joining member has no members until its first snapshot.
+        if view.members().is_empty() || !view.is_self_contained() {
             return Err(RevertError::NoData);
         }
         let HardState { term, vote, .. } = hard_state;

@@ -84,10 +84,10 @@ impl Comparer {
         Some(peer.hash)
     }
 
-    /// Collects the members' hashes of `revision`. `None` if this member cannot hash it, and during
-    /// a migration from etcd, in which data change without a new revision.
+    /// Collects the members' hashes of `revision`. `None` if this member cannot hash it, or if
+    /// the hashes could not be compared.
     pub async fn poll(&self, view: &View, revision: Revision) -> Option<HashPoll> {
-        if view.migration_record().is_some() {
+        if !view.has_comparable_revisions() {
             return None;
         }
         let own_hash = self.own_hash(view, revision).await?;

@@ -116,9 +116,7 @@ async fn compare_until_conclusive(
             None => await_caught_up_view(shard).await,
         };
         let member_count = view.members().len();
-        // Skip the check without peers, and during a migration from etcd, in which data change
-        // without a new revision.
-        if member_count == 1 || view.migration_record().is_some() {
+        if member_count == 1 || !view.has_comparable_revisions() {
             return None;
         }
         let tally = compare_with_peers(comparer, &view).await;
