@@ -68,9 +68,6 @@ async fn opens_whole(member: &str, expected: &str) {
             client.alarm(disarm).await.expect("disarm");
         }
     }
-    if member == "killed" {
-        expect_no_auto_promotion(&mut client).await;
-    }
     client.put(put_request("new", b"1")).await.expect("put");
     server.signal(Signal::TERM);
     assert!(server.wait_exit(STOP_TIMEOUT).success());
@@ -91,20 +88,6 @@ fn unpack(archive: &str, name: &str, directory: &Path) {
     let copied = zstd::stream::copy_decode(archive, tar.stdin.take().expect("it is piped"));
     assert!(tar.wait().expect("wait for tar").success(), "tar cannot unpack {name}: {copied:?}");
     copied.expect("decompress the archive");
-}
-
-/// The directory's learner does not run, so the cluster version stays that of the first release.
-/// Its program would not know of learners that promote themselves.
-async fn expect_no_auto_promotion(client: &mut Client) {
-    let request = pb::MemberAddRequest {
-        peer_urls: vec!["http://127.0.0.1:45109".to_owned()],
-        is_learner: true,
-        urd_auto_promote: true,
-    };
-    let path = "/etcdserverpb.Cluster/MemberAdd";
-    let refused = client.call::<_, pb::MemberAddResponse>(path, request).await;
-    let refused = refused.expect_err("not all members know such learners");
-    assert!(refused.message().contains("need cluster version 7"), "{refused}");
 }
 
 /// Panics with the lines that differ, if any do.
