@@ -17,6 +17,7 @@ use super::bucket::{self, BucketAddress, Recipients};
 use super::directory::{ArchiveDirectory, OpenArchiveError};
 use super::file::ArchiveOwner;
 use super::file_name::ArchiveFile;
+use super::legacy;
 use super::queue::ArchiveQueue;
 use super::status::ArchiveStatus;
 use super::uploader::{
@@ -197,9 +198,7 @@ impl ArchiverThread {
         match progress {
             _ if progress == *saved_progress => return,
             Some(progress) => fs::write(&self.options.progress, progress.name() + "\n").ok(),
-            // Legacy files have no hashes, so only the saved name shows that this member wrote
-            // them.
-            None if saved_progress.is_some_and(|file| file.is_legacy()) => return,
+            None if legacy::is_progress(*saved_progress) => return,
             // The saved name belongs to data that were replaced. It must not be trusted once the
             // new data have passed its index.
             None => fs::remove_file(&self.options.progress).ok(),

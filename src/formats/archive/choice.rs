@@ -142,7 +142,7 @@ fn obsolete_of_pair(
     ancestors: &[&Series],
 ) -> Option<SeriesId> {
     let ancestor_end = ancestor.newest().end;
-    if share_raft_log(ancestor, descendant) {
+    if ancestor.id().shares_raft_log_with(descendant.id()) {
         let is_ancestor_ahead = ancestor_end.index > descendant.newest().end.index;
         return Some(if is_ancestor_ahead { descendant.id() } else { ancestor.id() });
     }
@@ -154,16 +154,20 @@ fn obsolete_of_pair(
 fn ended_before(series: &Series, later: &Series) -> bool {
     let end = series.newest();
     began_before(series, later)
-        && match later.descent().and_then(|descent| descent.predecessor_end) {
-            Some(hash) if !end.is_legacy() => end.end_hash == hash,
+        && match later
+            .descent()
+            .and_then(|descent| descent.predecessor_end)
+            .zip(end.known_end_hash())
+        {
+            Some((recorded, hash)) => recorded == hash,
             // Releases up to 0.5.0 have left only times to go by.
-            _ => end.end.time <= later.began_at(),
+            None => end.end.time <= later.began_at(),
         }
 }
 
 fn began_before(series: &Series, other: &Series) -> bool {
     series.id() != other.id()
-        && (series.id() == SeriesId::LEGACY || series.began_at() < other.began_at())
+        && (series.id().predates_all() || series.began_at() < other.began_at())
 }
 
 /// Whether `series` was restored from data newer than its parent's last file. If so, only its bases
@@ -179,12 +183,6 @@ fn has_entries_beyond_parent(all_series: &[&Series], series: &Series) -> bool {
     parent_ends.max().is_some_and(|end| end < descent.branch_index)
 }
 
-/// During a rolling upgrade, one raft log goes to two series: leaders up to 0.2.0 write legacy
-/// files, and newer ones write to the timeline `UNNAMED`.
-fn share_raft_log(ancestor: &Series, series: &Series) -> bool {
-    ancestor.id() == SeriesId::LEGACY && series.id().timeline == UNNAMED
-}
-
 /// Whether `child` began with data of the older series `parent`: it branched off the parent's
 /// timeline, has the same timeline, or was begun by a member that had applied the parent's last
 /// entry.
@@ -192,7 +190,7 @@ fn is_parent(parent: &Series, child: &Series) -> bool {
     let parent_id = parent.id();
     let descent = child.descent().unwrap_or_default();
     let has_branched_off = match descent.parent {
-        Some(UNNAMED) => parent_id == SeriesId::LEGACY || parent_id.timeline == UNNAMED,
+        Some(UNNAMED) => parent_id.timeline_as_parent() == UNNAMED,
         Some(timeline) => parent_id.timeline == timeline && parent_id.origin == child.id().origin,
         None => false,
     };

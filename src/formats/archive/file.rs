@@ -130,11 +130,6 @@ fn kind_number(kind: ArchiveFileKind) -> u32 {
     }
 }
 
-/// The identifier that ties a file's head to its name.
-fn end_hash_or_legacy_number(file: &ArchiveFile) -> u64 {
-    if file.is_legacy() { file.legacy_timeline } else { file.end_hash.0 }
-}
-
 fn with_checksum(fields: &[&[u8]]) -> Vec<u8> {
     let mut bytes = fields.concat();
     bytes.extend(crc32fast::hash(&bytes).to_le_bytes());
@@ -151,8 +146,7 @@ fn has_valid_checksum(bytes: &[u8]) -> bool {
 pub(super) fn encode_head(owner: ArchiveOwner, file: &ArchiveFile) -> Vec<u8> {
     let kind = kind_number(file.kind).to_le_bytes();
     let numbers =
-        [owner.cluster.0, owner.member.0, end_hash_or_legacy_number(file), file.first_index.0]
-            .map(u64::to_le_bytes);
+        [owner.cluster.0, owner.member.0, file.head_id(), file.first_index.0].map(u64::to_le_bytes);
     with_checksum(&[&MAGIC, &FORMAT.to_le_bytes(), &kind, numbers.as_flattened()])
 }
 
@@ -180,7 +174,7 @@ pub(super) fn decode_head(
         return Err(ArchiveFileError::damaged(path, "its header checksum does not match"));
     }
     let from_head = (u32_at(head, 12), u64_at(head, 32), Index(u64_at(head, 40)));
-    if from_head != (kind_number(file.kind), end_hash_or_legacy_number(file), file.first_index) {
+    if from_head != (kind_number(file.kind), file.head_id(), file.first_index) {
         return Err(ArchiveFileError::damaged(path, "its header does not match its file name"));
     }
     Ok(ArchiveOwner { cluster: ClusterId(u64_at(head, 16)), member: MemberId(u64_at(head, 24)) })

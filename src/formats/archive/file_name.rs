@@ -9,12 +9,7 @@
 //! ```
 //!
 //! The fields of [`ArchiveFile`] explain each part. Releases up to 0.5.0 write no `predecessor`, and
-//! ignore a name that has one. Releases up to 0.2.0 wrote *legacy* names, which are still read:
-//!
-//! ```text
-//! 0001-000000012346-000000012399-000000005054-20260301T120010.000Z.log
-//! timeline first        index       revision     time
-//! ```
+//! ignore a name that has one. [`legacy`](super::legacy) has the names of releases up to 0.2.0.
 //!
 //! A file gets its name once it is complete and durable.
 
@@ -44,6 +39,15 @@ pub enum ArchiveFileKind {
     Base,
 }
 
+impl ArchiveFileKind {
+    pub(super) fn extension(self) -> &'static str {
+        match self {
+            Self::Log => LOG,
+            Self::Base => BASE,
+        }
+    }
+}
+
 /// A point in the store's history: just after the raft entry `index` was applied.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Moment {
@@ -67,9 +71,6 @@ pub struct SeriesId {
 }
 
 impl SeriesId {
-    /// All files of releases up to 0.2.0.
-    pub const LEGACY: Self = Self { origin: Origin(0), timeline: Timeline(0), number: 0 };
-
     /// The timeline is [`UNNAMED`] if the data has no history, or if the members have not yet
     /// agreed on a timeline after a restore.
     pub fn of(history: Option<&ClusterHistory>, number: u32) -> Self {
@@ -111,8 +112,8 @@ impl Default for SeriesId {
 /// The value of `--timeline` that selects this series.
 impl fmt::Display for SeriesId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if *self == Self::LEGACY {
-            return f.write_str("earlier");
+        if let Some(name) = self.legacy_name() {
+            return f.write_str(name);
         }
         write!(f, "{}-{:08x}", self.timeline, self.number)
     }
@@ -196,30 +197,15 @@ pub struct ArchiveFile {
 }
 
 impl ArchiveFile {
-    pub fn is_legacy(&self) -> bool {
-        self.series == SeriesId::LEGACY
-    }
-
     pub fn name(&self) -> String {
+        if let Some(name) = self.legacy_name() {
+            return name;
+        }
         let Self {
-            series,
-            legacy_timeline,
-            first_index,
-            term,
-            end_hash,
-            previous_hash,
-            public_keys_checksum,
-            ..
+            series, first_index, term, end_hash, previous_hash, public_keys_checksum, ..
         } = self;
         let Moment { index, revision: Revision(revision), time } = self.end;
         let time = time.compact();
-        if self.is_legacy() {
-            let kind = if self.kind == ArchiveFileKind::Base { BASE } else { LOG };
-            return format!(
-                "{legacy_timeline:04}-{:012}-{:012}-{revision:012}-{time}.{kind}",
-                first_index.0, index.0
-            );
-        }
         let priority = self.restore_priority.letter();
         let series_and_index = series.name_up_to_index(index);
         let common = format!(
@@ -250,7 +236,7 @@ impl ArchiveFile {
             _ => return None,
         };
         let fields = || NameFields(stem.split('-'));
-        let file = fields().parse_legacy(kind).or_else(|| fields().parse_current(kind))?;
+        let file = Self::parse_legacy(fields(), kind).or_else(|| fields().parse_current(kind))?;
         // A file is opened by the name that `name()` makes from its fields, so no other spelling is
         // accepted.
         if file.first_index > file.end.index || file.name() != name {
@@ -261,10 +247,10 @@ impl ArchiveFile {
 }
 
 /// The parts of a name that are not read yet.
-struct NameFields<'a>(Split<'a, char>);
+pub(super) struct NameFields<'a>(Split<'a, char>);
 
 impl NameFields<'_> {
-    fn next_decimal(&mut self) -> Option<u64> {
+    pub(super) fn next_decimal(&mut self) -> Option<u64> {
         self.0.next()?.parse().ok().filter(|number| *number <= NUMBER_MAX)
     }
 
@@ -280,7 +266,7 @@ impl NameFields<'_> {
         UtcTime::parse_compact(self.0.next()?)
     }
 
-    fn next_moment(&mut self) -> Option<Moment> {
+    pub(super) fn next_moment(&mut self) -> Option<Moment> {
         let index = Index(self.next_decimal()?);
         let revision = Revision(self.next_decimal()?.cast_signed());
         Some(Moment { index, revision, time: self.next_time()? })
@@ -308,17 +294,6 @@ impl NameFields<'_> {
             began_at: self.next_time()?,
             predecessor_end: self.next_hexadecimal().map(EntryHash),
         })
-    }
-
-    /// A legacy base covers exactly one index.
-    fn parse_legacy(mut self, kind: ArchiveFileKind) -> Option<ArchiveFile> {
-        let legacy_timeline = self.next_decimal()?;
-        let first_index = Index(self.next_decimal()?);
-        let end = self.next_moment()?;
-        if kind != ArchiveFileKind::Log && first_index != end.index {
-            return None;
-        }
-        Some(ArchiveFile { legacy_timeline, kind, first_index, end, ..ArchiveFile::default() })
     }
 
     fn parse_current(mut self, kind: ArchiveFileKind) -> Option<ArchiveFile> {

@@ -218,8 +218,7 @@ impl Series {
 
     /// `None` if the series has no base, or has legacy names.
     pub fn descent(&self) -> Option<SeriesDescent> {
-        let base = self.files.iter().find(|it| it.kind == ArchiveFileKind::Base && !it.is_legacy());
-        base.map(|base| base.descent)
+        self.files.iter().find_map(ArchiveFile::known_descent)
     }
 
     /// Falls back to the time of the oldest file if the descent is unknown.
@@ -230,8 +229,8 @@ impl Series {
 
     /// The spans, ordered by their ends. Each ends with a file that no log continues.
     pub fn spans(&self) -> Vec<RestorableSpan> {
-        if self.newest().is_legacy() {
-            return self.legacy_spans();
+        if let Some(spans) = self.legacy_spans() {
+            return spans;
         }
         let restorable = RestorableFiles::of(&self.files);
         let file_ends: BTreeSet<EntryId> =
@@ -260,39 +259,6 @@ impl Series {
             other.end_hash != last_file.end_hash
                 && (other.first_index..=other.end.index).contains(&last_file.end.index)
         })
-    }
-
-    /// Legacy names have no hashes, so the files of one timeline are linked by their indexes alone.
-    fn legacy_spans(&self) -> Vec<RestorableSpan> {
-        let mut spans: Vec<RestorableSpan> = Vec::new();
-        for (position, base) in self.files.iter().enumerate() {
-            if base.kind != ArchiveFileKind::Base {
-                continue;
-            }
-            // A base within the previous span joins it. Any other begins a new span.
-            if let Some(span) = spans.last_mut()
-                && span.oldest_base().legacy_timeline == base.legacy_timeline
-                && span.end().index >= base.end.index
-            {
-                span.bases.push(*base);
-                continue;
-            }
-            let mut logs = Vec::new();
-            let mut end_index = base.end.index;
-            for log in self.files.iter().skip(position) {
-                let is_log_of_timeline =
-                    log.kind == ArchiveFileKind::Log && log.legacy_timeline == base.legacy_timeline;
-                if is_log_of_timeline
-                    && log.first_index <= end_index.next()
-                    && log.end.index > end_index
-                {
-                    end_index = log.end.index;
-                    logs.push(*log);
-                }
-            }
-            spans.push(RestorableSpan { bases: vec![*base], logs });
-        }
-        spans
     }
 
     pub(super) fn plan_newest(
@@ -340,27 +306,14 @@ impl Series {
         spans: &'a [RestorableSpan],
         revision: Revision,
     ) -> Result<&'a RestorableSpan, NotArchived> {
-        let legacy_timeline = self.legacy_timeline_at(revision);
         let has_target = |span: &&RestorableSpan| {
-            Some(span.oldest_base().legacy_timeline) == legacy_timeline
-                && (span.begin().revision..=span.end().revision).contains(&revision)
+            (span.begin().revision..=span.end().revision).contains(&revision)
+                && !self.is_superseded_at(span, revision)
         };
         spans.iter().rfind(has_target).ok_or_else(|| NotArchived::Revision {
             revision,
             spans: spans.iter().map(|span| (span.begin().revision, span.end().revision)).collect(),
         })
-    }
-
-    /// The newest legacy timeline whose files span `revision`, even if some are missing. Older
-    /// timelines have different data at that revision.
-    fn legacy_timeline_at(&self, revision: Revision) -> Option<u64> {
-        let mut timelines =
-            self.files.chunk_by(|one, other| one.legacy_timeline == other.legacy_timeline);
-        let timeline = timelines.rfind(|files| {
-            files.iter().any(|file| file.end.revision <= revision)
-                && files.iter().any(|file| file.end.revision >= revision)
-        });
-        Some(timeline?.first()?.legacy_timeline)
     }
 }
 

@@ -4,11 +4,11 @@
 use std::io::{self, Write};
 
 use serde::Serialize;
-use urd_formats::archive::ArchiveSource;
 use urd_formats::archive::catalogue::{
-    NotArchived, RestorableSpan, RestorePriority, Series, SeriesId, UNNAMED,
+    NotArchived, RestorableSpan, RestorePriority, Series, SeriesId,
 };
 use urd_formats::archive::restore::check_files;
+use urd_formats::archive::{ArchiveSource, legacy};
 
 use crate::failure::{Failure, complain};
 use crate::output::Format;
@@ -57,20 +57,14 @@ impl ListedRange {
                 last_revision: newest_file.end.revision.0,
                 first_time: span.begin().time.to_string(),
                 last_time: newest_file.end.time.to_string(),
-                // Files of releases up to 0.2.0 number their timelines from 1. In later files
-                // `legacy_timeline` is 0.
-                timeline: timelines_before + newest_file.legacy_timeline.max(1),
+                timeline: timelines_before + newest_file.timeline_number(),
                 name: if is_side_branch {
                     format!("{id}-{}", newest_file.end_hash)
                 } else {
                     id.to_string()
                 },
                 origin: (id.origin.0 != 0).then(|| id.origin.to_string()),
-                parent: descent.parent.map(|parent| match parent {
-                    // The series continues files of a release up to 0.2.0, which name no timeline.
-                    UNNAMED => SeriesId::LEGACY.to_string(),
-                    parent => parent.to_string(),
-                }),
+                parent: descent.parent.map(legacy::parent_name),
                 branch_index: descent.parent.map(|_| descent.branch_index.0),
                 is_default: default_series == Some(id) && !is_side_branch,
                 last_cold_revision: (span.files().iter().rfind(|file| archive.is_cold(file)))

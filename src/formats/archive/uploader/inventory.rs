@@ -83,7 +83,7 @@ impl Inventory {
             let id = series.id();
             let mut files = series.files();
             // Building all names would be slow, so narrow them down by their indexes first.
-            if id != SeriesId::LEGACY {
+            if id.has_names_by_index() {
                 let name_at = |index| id.name_up_to_index(index);
                 files = &files[..files.partition_point(|it| is_reached(&name_at(it.end.index)))];
                 files = &files

@@ -41,12 +41,11 @@ pub(super) struct LogEvidence<'a> {
 }
 
 impl LogEvidence<'_> {
-    /// The entry's hash decides if the backlog has it. Legacy files have no hash.
+    /// The entry's hash decides if the backlog has it.
     fn judge_last_entry(&self, file: &ArchiveFile) -> Verdict {
         let is_known_own =
             self.newest_own_file.is_some_and(|own_file| own_file.end_hash == file.end_hash);
         match self.backlog.entry_hash(file.end.index) {
-            _ if file.is_legacy() => Verdict::Unproven,
             Some(hash) if hash == file.end_hash => Verdict::Own,
             Some(hash) if hash.contradicts(file.end_hash) => Verdict::Unproven,
             _ if is_known_own => Verdict::Own,

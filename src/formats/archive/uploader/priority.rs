@@ -140,8 +140,8 @@ impl NewSeriesEvidence<'_> {
         for series in &all_series {
             let is_parent =
                 series.id().has_timeline_of(own_id) || Self::is_source_of_data(&descent, series);
-            if is_parent && !series.newest().is_legacy() {
-                descent.predecessor_end = Some(series.newest().end_hash);
+            if is_parent && let Some(hash) = series.newest().known_end_hash() {
+                descent.predecessor_end = Some(hash);
             }
             if is_parent || series.id().origin == own_id.origin {
                 let last_time = series.newest().end.time.max(series.began_at());
@@ -151,13 +151,9 @@ impl NewSeriesEvidence<'_> {
         descent
     }
 
-    /// Whether `descent` branches off the timeline of `series`, or continues its log. Legacy files
-    /// count as the timeline `UNNAMED`.
+    /// Whether `descent` branches off the timeline of `series`, or continues its log.
     fn is_source_of_data(descent: &SeriesDescent, series: &Series) -> bool {
-        match series.id() {
-            SeriesId::LEGACY => descent.parent == Some(UNNAMED),
-            id => descent.parent == Some(id.timeline) || descent.continues(id),
-        }
+        descent.parent == Some(series.id().timeline_as_parent()) || descent.continues(series.id())
     }
 
     /// If other series already have data, the new one is `Unused`, unless clients have written

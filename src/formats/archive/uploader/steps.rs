@@ -23,7 +23,7 @@ use super::schedule::{DueWork, Schedule};
 use super::storage::{ArchiveStorage, ListingScope};
 use crate::archive::choice::is_default;
 use crate::archive::file::ArchiveFileError;
-use crate::archive::file_name::{ArchiveFile, SeriesId, UNNAMED};
+use crate::archive::file_name::{ArchiveFile, UNNAMED};
 use crate::archive::series::Series;
 use crate::archive::status::ArchiveStatus;
 
@@ -173,16 +173,6 @@ impl Uploader {
 
     pub(super) fn log_evidence<'a>(&'a self, view: &'a View) -> LogEvidence<'a> {
         LogEvidence { view, backlog: &self.backlog, newest_own_file: self.newest_own_file.as_ref() }
-    }
-
-    /// Whether this member has archived its current data with a release up to 0.2.0.
-    pub(super) fn wrote_legacy_files(&self, view: &View) -> bool {
-        let members = view.members();
-        // Such a release gave its log no id. If the history has a parent, a backup has replaced the
-        // data since.
-        let may_predate_log_ids = members.log().is_none_or(|log| log.assigned_by_upgrade)
-            && members.history().is_none_or(|history| history.parent().is_none());
-        may_predate_log_ids && self.settings.progress.is_some_and(|progress| progress.is_legacy())
     }
 
     /// Reacts to a change of role, and to the shutdown.
@@ -417,19 +407,9 @@ impl Uploader {
         let newest_in = |series: &Series| {
             self.inventory.readable(series).and_then(|series| evidence.newest_restorable(&series))
         };
-        let mut newest = current_series.and_then(newest_in);
-        if newest.is_none() {
-            let in_any_series = catalogue.series().into_iter().filter_map(newest_in);
-            newest = in_any_series.max_by_key(|file| file.end.index);
-        }
-        // A leader of a release up to 0.2.0 may still be adding legacy files.
-        if self.wrote_legacy_files(view)
-            && let Some(span) = catalogue.get(SeriesId::LEGACY).and_then(|it| it.spans().pop())
-            && span.end().index <= view.applied()
-        {
-            return [span.newest()].into_iter().chain(newest).max_by_key(|file| file.end.index);
-        }
-        newest
+        current_series.and_then(newest_in).or_else(|| {
+            catalogue.series().into_iter().filter_map(newest_in).max_by_key(|file| file.end.index)
+        })
     }
 
     /// Chooses the expired files, which later steps remove.

@@ -17,6 +17,7 @@ use crate::archive::catalogue::{Catalogue, RestoreFiles};
 use crate::archive::entry_hash::EntryHash;
 use crate::archive::file::{self, ArchiveFileError, ArchiveOwner, ArchivedEntry};
 use crate::archive::file_name::{ArchiveFile, ArchiveFileKind, Moment, SeriesDescent, SeriesId};
+use crate::archive::legacy;
 use crate::archive::times;
 
 /// How often at most a base replaces files in cold storage. A bucket may put each new object there.
@@ -179,7 +180,7 @@ impl Uploader {
             log: self.log_evidence(&input.view),
             catalogue,
             client_writes: &self.client_writes,
-            wrote_legacy_files: self.wrote_legacy_files(&input.view),
+            wrote_legacy_files: legacy::has_archived(self.settings.progress, &input.view),
         }
     }
 
