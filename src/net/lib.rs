@@ -65,7 +65,9 @@ pub use backlog::{Backlog, WaitingConnection};
 pub use connection::{check_host, paced, serve, serve_encrypted};
 pub use connections::{ClientGate, Connections};
 pub use descriptors::{connections_await_descriptors, connections_await_memory, descriptors_max};
+#[cfg(feature = "rigs")]
 pub use http1::probe as http1_probe;
+#[cfg(feature = "rigs")]
 pub use http2::probe;
 pub use listener::{BindError, Bound, Listener, ListenerOptions};
 pub use options::Options;

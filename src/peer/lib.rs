@@ -36,6 +36,7 @@ mod incoming;
 mod liveness;
 mod occupant;
 mod outgoing;
+#[cfg(feature = "rigs")]
 pub mod probe;
 mod queue;
 mod records;

@@ -327,6 +327,7 @@ impl Store {
 
     /// Does a part of a compaction on this thread, for a store that is only in memory. True when
     /// the compaction is complete.
+    #[cfg(any(test, feature = "rigs"))]
     pub fn run_compaction(&mut self) -> bool {
         let compact_until = self.pending_compaction();
         if let Some(job) =
@@ -477,6 +478,7 @@ impl Store {
     }
 
     /// Inserts an arbitrary table record, so that tests can make a damaged store.
+    #[cfg(any(test, feature = "rigs"))]
     pub fn insert_raw(&mut self, key: &[u8], value: &[u8]) -> Checked<()> {
         self.engine.insert(key, value)
     }

@@ -16,6 +16,7 @@
 
 mod body;
 mod long_chunks;
+#[cfg(feature = "rigs")]
 pub mod probe;
 mod websocket;
 

@@ -22,6 +22,7 @@ mod guard;
 mod head;
 mod holdings;
 mod incoming;
+#[cfg(feature = "rigs")]
 pub mod probe;
 mod queue;
 mod response;

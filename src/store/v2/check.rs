@@ -32,6 +32,7 @@ pub(crate) fn is_valid_record(key: &[u8], value: &[u8]) -> bool {
 impl View {
     /// A hash of all v2 data, equal on all members at the same log index. Computing it takes time
     /// proportional to their size.
+    #[cfg(any(test, feature = "rigs"))]
     pub fn v2_hash(&self) -> Checked<u32> {
         // v2's tables are adjacent: expirations, nodes and events. The range ends at the record of
         // v2's index and counters, which is hashed first.

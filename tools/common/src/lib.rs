@@ -18,6 +18,7 @@ pub mod curve;
 pub mod flags;
 pub mod grpc;
 pub mod http;
+#[cfg(feature = "rigs")]
 pub mod lab;
 pub mod login;
 pub mod member;

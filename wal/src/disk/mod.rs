@@ -1,7 +1,7 @@
 //! The disk as the log needs it: a few operations, and what each promises.
 //!
 //! [`real`] implements them on a real directory, [`plain`] does so without an executor, and
-//! [`memory`] in memory with injected faults. Code that only reads takes a [`ReadDisk`], which
+//! `memory` in memory with injected faults. Code that only reads takes a [`ReadDisk`], which
 //! [`read_only`] implements on a real directory.
 //!
 //! Recovery relies on what a power cut can do:
@@ -16,6 +16,7 @@ mod buffer;
 mod completion;
 pub mod gradual;
 mod map;
+#[cfg(any(test, feature = "rigs"))]
 pub mod memory;
 mod pieces;
 pub mod plain;
