@@ -96,59 +96,22 @@ pub const SUPPORTED_VERSIONS: VersionRange =
 /// documentation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Feature {
-    /// The entry that raises the cluster version, and its record in the store.
-    ClusterVersion,
-    /// Entries that change v3 users and roles, or name the caller of a write.
-    Authentication,
-    /// Migration entries, and the store's record of their progress.
-    Migration,
-    /// The entry that enables or cancels a downgrade, and its record in the store.
-    Downgrade,
-    /// Forwarded proposals carry a term, and the leader of any other term drops them. So a follower
-    /// knows when a proposal was not applied, and can propose it again.
-    BoundProposals,
-    /// The flag for automatic promotion, in the entry that adds a learner and in its record.
-    AutoPromotion,
-    /// Compressed values in entries and in the store.
-    CompressedValues,
     /// A transaction fails if its compares read too many keys.
     LimitedCompares,
-    /// Three additions to a migration from etcd: a copied change may span several log entries, a
-    /// flag records that etcd's users were copied, and a copied lease expires only after it has
-    /// expired at etcd (`urd_store::migration::Hold`).
-    MigrationHold,
-    /// Transactions that nest too deeply for prost (`urd_proto::txn::PROST_REJECTED_DEPTH`).
-    DeepTransactions,
-    /// A flag on v2 writes without credentials, so that the store rejects them once v3's
-    /// authentication is enabled.
-    GuestsOfV2,
     /// Entries converted from etcd's log. A cluster that takes over etcd's data has this feature
     /// from its start.
     EntriesOfEtcd,
     /// Snapshots that consist of the engine's files.
     FileSnapshots,
-    /// The entry that ends a migration without its source
-    /// (`urd_store::migration::StandbyFailover`).
-    Failover,
     /// Entries with the [history](crate::history), directory ids and term nonces, and replacing a
     /// member in one entry.
     Histories,
-    /// Process ids in the handshake, and connecting to a peer at its request.
-    Callbacks,
-    /// A member that starts over after an interrupted join gets the successor of its directory id.
-    RepeatedJoins,
     /// A snapshot begins with a list of its files, and omits those that the receiver has.
     SnapshotOffers,
-    /// The response to an append or a heartbeat may return on the connection that brought it.
-    DirectResponses,
-    /// The migration entries that name the owner of a switch, and mark a source as diverged.
-    MigrationFences,
     /// The forms of compressed values that begin with a checksum.
     ValueChecksums,
     /// A permission with an empty key or range, which only etcd can have stored, grants nothing.
     InvalidPermissions,
-    /// The migration entries that stage and install a new copy, and their records.
-    StagedCopies,
 }
 
 impl Feature {
@@ -156,29 +119,13 @@ impl Feature {
     #[must_use]
     pub const fn needs(self) -> Version {
         match self {
-            Self::ClusterVersion => Version(3),
-            Self::Authentication => Version(4),
-            Self::Migration => Version(5),
-            Self::Downgrade => Version(6),
-            Self::BoundProposals => Version(7),
-            Self::AutoPromotion => Version(7),
-            Self::CompressedValues => Version(8),
             Self::LimitedCompares => Version(10),
-            Self::MigrationHold => Version(10),
-            Self::DeepTransactions => Version(10),
-            Self::GuestsOfV2 => Version(10),
             Self::EntriesOfEtcd => Version(10),
             Self::FileSnapshots => Version(11),
-            Self::Failover => Version(11),
             Self::Histories => Version(12),
-            Self::Callbacks => Version(13),
-            Self::RepeatedJoins => Version(13),
             Self::SnapshotOffers => Version(13),
-            Self::DirectResponses => Version(13),
-            Self::MigrationFences => Version(13),
             Self::ValueChecksums => Version(14),
             Self::InvalidPermissions => Version(14),
-            Self::StagedCopies => Version(14),
         }
     }
 }

@@ -7,8 +7,7 @@
 //!   ([`record_bootstrap`](crate::Store::record_bootstrap)).
 //! - A cluster that is forced from one member gets them at startup
 //!   ([`force_new_cluster`](crate::Store::force_new_cluster)).
-//! - A cluster that an earlier release or etcd formed gets them from an [`Identify`] entry, once
-//!   its version has `Feature::Histories`.
+//! - A cluster that an earlier release or etcd formed gets them from an [`Identify`] entry.
 //!
 //! A member's directory id is recorded once, and is kept after the member's removal. Two members
 //! can therefore see whether they have known different directories under one member id.
