@@ -46,6 +46,11 @@ impl RepeatedJoin {
         if all_respond && (own.is_learner || other_count % 2 == 1) {
             return Forgetting::Safe;
         }
+        // A cluster that has never had a leader may have to be bootstrapped again, so waiting for
+        // it to settle would hide the remedy.
+        if !voters.iter().any(|it| it.has_had_leader()) {
+            return Forgetting::Unsafe;
+        }
         if self.have_settled(&voters) { Forgetting::Safe } else { Forgetting::Later }
     }
 

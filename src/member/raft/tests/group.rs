@@ -362,7 +362,7 @@ impl Group {
             }
         }
         for proposal in output.not_applied {
-            let [_, key, value] = proposal.split(' ').collect::<Vec<_>>()[..] else {
+            let [_, key, value] = proposal.splitn(3, ' ').collect::<Vec<_>>()[..] else {
                 panic!("only puts are bound to their term: {proposal}");
             };
             self.refused.push((key.to_owned(), value.to_owned()));
