@@ -8,6 +8,7 @@ use urd_archive_settings::UtcTime;
 use urd_base::ids::MemberId;
 use urd_base::progress::OperationKind;
 use urd_store::Checked;
+use urd_store::command::{Batch, Command};
 
 use super::base::BaseUpload;
 use super::inputs::{UploaderInput, UploaderSettings};
@@ -22,6 +23,23 @@ use crate::archive::times;
 
 /// How often at most a base replaces files in cold storage. A bucket may put each new object there.
 const COLD_REPLACEMENT_INTERVAL: Duration = Duration::from_secs(3600);
+
+/// Whether `record` is late, and may have been committed at any time since the entry before it.
+fn is_undatable(record: &ArchivedEntry, previous_time: UtcTime) -> bool {
+    record.is_late && record.moment.time.0 > previous_time.0 + times::JITTER_MS
+}
+
+/// Whether `record` has only what members propose when they start or become the leader.
+fn is_housekeeping(record: &ArchivedEntry) -> bool {
+    Batch::decode(record.batch.clone()).is_ok_and(|batch| {
+        batch.commands().iter().all(|command| {
+            matches!(
+                command,
+                Command::Identify(_) | Command::MemberPublish(_) | Command::ClusterVersion(_)
+            )
+        })
+    })
+}
 
 impl Uploader {
     /// The ids for the header of a new file. The member is 0, because any member may write the next
@@ -234,11 +252,27 @@ impl Uploader {
     /// A late entry may be as old as the entry before it. That counts as a jump, so that a restore
     /// to a time in between does not omit it.
     fn time_before_jump(&self, record: &ArchivedEntry, previous_time: UtcTime) -> Option<UtcTime> {
-        let is_later = record.moment.time.0 > previous_time.0 + times::JITTER_MS;
-        if is_later && record.is_late {
+        if is_undatable(record, previous_time) {
             return Some(previous_time);
         }
         self.jumps.time_before_jump(record.moment.index)
+    }
+
+    /// A leader that restarts misses its successor's first entry. Such an entry can have the time of
+    /// the one before it, so that the idle time since then stays restorable.
+    fn backdated_if_immaterial(
+        &self,
+        record: &ArchivedEntry,
+        previous_time: UtcTime,
+    ) -> ArchivedEntry {
+        let mut record = record.clone();
+        if is_undatable(&record, previous_time)
+            && is_housekeeping(&record)
+            && self.jumps.time_before_jump(record.moment.index).is_none()
+        {
+            record.moment.time = previous_time;
+        }
+        record
     }
 
     /// The latest time of the files that end with the same entry as `file`. A base and the log before
@@ -269,15 +303,15 @@ impl Uploader {
             {
                 break;
             }
+            let mut record = self.backdated_if_immaterial(record, end.time);
             // A restore finds a time by the names, so they must show each step of the clock.
-            let time_before_jump = self.time_before_jump(record, end.time);
+            let time_before_jump = self.time_before_jump(&record, end.time);
             let is_step =
                 time_before_jump.is_some() || times::is_step(end.time, record.moment.time);
             if is_step && !records.is_empty() {
                 break;
             }
             records_bytes += file::RECORD_HEAD_BYTES + record.batch.len();
-            let mut record = record.clone();
             // Even good clocks differ a little, and that of the former leader may be ahead.
             let time = if is_step { record.moment.time } else { record.moment.time.max(end.time) };
             // A record's revision is 0 if it is not known, so keep the highest.

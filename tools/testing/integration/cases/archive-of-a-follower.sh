@@ -1,5 +1,6 @@
 #!/bin/bash
 # A follower with its own archive misses a write. It cannot date that write, so a restore to a time during its absence is refused.
+# If it misses only a change of the leader, that time can be restored.
 # shellcheck disable=SC2015,SC2317 # `wrong` applies if either step fails, and `eventually` calls functions.
 . "$(dirname "$0")/preamble.sh"
 
@@ -12,17 +13,26 @@ start_members 01
 start_follower
 eventually at 0 get key >/dev/null 2>&1 && eventually elect 0 || wrong "m0 does not lead"
 at 0 put key first >/dev/null && eventually has_archived 2 || wrong "m2 archives nothing"
+idle=$(now)
 end_members TERM 2
+eventually elect 1 || wrong "m1 does not lead"
+sleep 1.1
+start_follower
+eventually at 2 get key >/dev/null 2>&1 || wrong "m2 does not return"
+at 0 put key second >/dev/null && eventually has_archived 3 || wrong "m2 archives nothing after its return"
+end_members TERM 2
+eventually elect 0 || wrong "m0 does not lead again"
 at 0 put key missed >/dev/null || wrong "a put fails"
 absent=$(now)
 sleep 1.1
 start_follower
-eventually has_archived 3 && eventually at 2 get key >/dev/null 2>&1 || wrong "m2 does not catch up"
+eventually has_archived 4 && eventually at 2 get key >/dev/null 2>&1 || wrong "m2 does not catch up"
 present=$(now)
 sleep 0.01
-at 0 put key last >/dev/null && eventually has_archived 4 || wrong "m2 stops archiving"
+at 0 put key last >/dev/null && eventually has_archived 5 || wrong "m2 stops archiving"
 end_members TERM 2
 
-! restores --to-time "$absent" && grep -q 'ambiguous.*revisions 2 .* to 3 ' "$T/out" || wrong "during the absence: $(last_words "$T/out")"
-restores --to-time "$present" && grep -q 'revision 3 ' "$T/out" || wrong "after the absence: $(last_words "$T/out")"
+restores --to-time "$idle" && grep -q 'revision 2 ' "$T/out" || wrong "before an idle absence: $(last_words "$T/out")"
+! restores --to-time "$absent" && grep -q 'ambiguous.*revisions 3 .* to 4 ' "$T/out" || wrong "during the absence: $(last_words "$T/out")"
+restores --to-time "$present" && grep -q 'revision 4 ' "$T/out" || wrong "after the absence: $(last_words "$T/out")"
 right

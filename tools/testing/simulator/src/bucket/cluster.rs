@@ -236,7 +236,10 @@ impl ArchivedCluster {
         let Entry { proposal, batch, view, .. } = &self.entries[place];
         let moment = Moment { index: view.applied(), revision: view.revision(), time };
         readings.record(moment.index, view.term(), time);
-        let is_late = view.term() < self.store.term();
+        // Other late entries are backdated, and so would have a time that `readings` lacks.
+        let is_write = Batch::decode(batch.clone())
+            .is_ok_and(|batch| batch.commands().iter().any(|it| it.rules().is_client_write));
+        let is_late = is_write && view.term() < self.store.term();
         if let Some(agent) = &mut self.members[member].agent {
             agent.applied(moment, view.term(), proposal, batch.clone(), is_late);
         }
