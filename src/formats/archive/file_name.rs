@@ -157,7 +157,7 @@ pub struct SeriesDescent {
     pub continued_series_number: u32,
     /// Later than all times of the series' ancestors, even if their clocks were ahead.
     pub began_at: UtcTime,
-    /// The hash that the newest of its parent series ended with when this series began.
+    /// The hash that the parent series that it replaces ended with when this series began.
     pub predecessor_end: Option<EntryHash>,
 }
 

@@ -137,17 +137,24 @@ impl NewSeriesEvidence<'_> {
         // origin.
         let any_series_number = 0;
         let own_id = SeriesId::of(view.members().history(), any_series_number);
+        let mut parents = Vec::new();
         for series in &all_series {
             let is_parent =
                 series.id().has_timeline_of(own_id) || Self::is_source_of_data(&descent, series);
-            if is_parent && let Some(hash) = series.newest().known_end_hash() {
-                descent.predecessor_end = Some(hash);
+            if is_parent && series.newest().known_end_hash().is_some() {
+                parents.push(series.newest());
             }
             if is_parent || series.id().origin == own_id.origin {
                 let last_time = series.newest().end.time.max(series.began_at());
                 descent.began_at = descent.began_at.max(UtcTime(last_time.0 + 1));
             }
         }
+        // The newest parent may be a dead end, as from a start on an old copy of the data directory.
+        let predecessor = parents.into_iter().max_by_key(|last| {
+            let ends_at_branch = last.end.index == descent.branch_index;
+            (last.series.has_timeline_of(own_id), last.restore_priority, ends_at_branch)
+        });
+        descent.predecessor_end = predecessor.map(|last| last.end_hash);
         descent
     }
 

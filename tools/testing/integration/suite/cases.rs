@@ -60,6 +60,7 @@ cases! {
         archive_and_a_wrong_clock,
         archive_directory_holds_histories,
         archive_of_a_follower,
+        archive_with_a_dead_end,
         archive_without_a_file,
         bucket_holds_histories,
         bucket_in_cold_storage,
