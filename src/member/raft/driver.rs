@@ -246,7 +246,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
             );
         }
         self.update_election_timeout();
-        let Clock { now_tick, request_timeout_ticks, read_timeout_ticks } = &mut self.clock;
+        let Clock { now_tick, request_timeout_ticks, read_timeout_ticks, .. } = &mut self.clock;
         *now_tick += 1;
         let expired_proposals =
             self.pending_proposals.expire(now_tick.saturating_sub(*request_timeout_ticks));
@@ -260,6 +260,11 @@ impl<D: Disk, P, R> Driver<D, P, R> {
     /// Removes the reads for which `is_overdue` holds from the unconfirmed read index requests.
     pub fn take_overdue_reads(&mut self, is_overdue: impl Fn(&R) -> bool) -> Vec<R> {
         self.reads.take_unconfirmed_if(is_overdue)
+    }
+
+    /// Reports that the process has not run for an election timeout.
+    pub(crate) fn report_pause(&mut self) {
+        self.clock.resuming_until_tick = self.clock.now_tick + self.clock.read_timeout_ticks;
     }
 
     /// Handles a message of another member.
@@ -288,7 +293,8 @@ impl<D: Disk, P, R> Driver<D, P, R> {
             self.removal.record_commit(Index(message.commit));
         }
         self.retention.record_heartbeat(&message);
-        if let Some(index) = incoming::last_missed_request(&message) {
+        let is_resuming = self.clock.now_tick < self.clock.resuming_until_tick;
+        if let Some(index) = incoming::last_missed_request(&message, is_resuming) {
             self.state.mark_late(index);
         }
         let stepped = unanswered::step(&mut self.node, message);

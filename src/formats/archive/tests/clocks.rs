@@ -186,6 +186,20 @@ fn a_restore_does_not_omit_a_write_that_was_archived_after_a_crash() {
     assert_restored(&rig, &after, "after");
 }
 
+#[test]
+fn the_times_of_a_long_catch_up_are_refused() {
+    let mut rig = Rig::new(0);
+    rig.write_for(20);
+    let during = rig.catch_up(21);
+    let after = rig.write_for(20);
+    rig.wait(10);
+    for time in &during[..20] {
+        let result = rig.restore(RestoreTarget::Time(*time));
+        assert!(matches!(result, Err(NotArchived::AmbiguousTime { .. })), "{time}: {result:?}");
+    }
+    assert_restored(&rig, &after, "after");
+}
+
 /// Releases up to 0.5.0 repeat the highest time that they have seen.
 #[test]
 fn an_archive_that_is_stuck_in_a_wrong_year_recovers() {

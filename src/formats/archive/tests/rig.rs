@@ -157,6 +157,17 @@ impl Rig {
         in_between
     }
 
+    /// Applies a missed put every 300 ms. Returns a true time after each.
+    pub(super) fn catch_up(&mut self, count: usize) -> Vec<UtcTime> {
+        let apply = |_| {
+            let entry = self.apply_put().late_if(true);
+            self.step(vec![entry]);
+            self.now += Duration::from_millis(300);
+            UtcTime(self.true_time().0 - 100)
+        };
+        (0..count).map(apply).collect()
+    }
+
     /// Goes on as a member that has just joined the cluster.
     pub(super) fn replace(&mut self) {
         self.stop();

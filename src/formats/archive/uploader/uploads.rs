@@ -258,16 +258,14 @@ impl Uploader {
         self.jumps.time_before_jump(record.moment.index)
     }
 
-    /// A leader that restarts misses its successor's first entry. Such an entry can have the time of
-    /// the one before it, so that the idle time since then stays restorable.
-    fn backdated_if_immaterial(
-        &self,
-        record: &ArchivedEntry,
-        previous_time: UtcTime,
-    ) -> ArchivedEntry {
+    /// A late entry takes the time of the one before it, unless it is a jump, so that a catch-up
+    /// consists of jumps alone. Housekeeping is no jump: a leader that restarts misses its
+    /// successor's first entry, and the idle time since then must stay restorable.
+    fn backdated_if_late(&self, record: &ArchivedEntry, previous_time: UtcTime) -> ArchivedEntry {
         let mut record = record.clone();
-        if is_undatable(&record, previous_time)
-            && is_housekeeping(&record)
+        if record.is_late
+            && record.moment.time > previous_time
+            && (!is_undatable(&record, previous_time) || is_housekeeping(&record))
             && self.jumps.time_before_jump(record.moment.index).is_none()
         {
             record.moment.time = previous_time;
@@ -303,7 +301,7 @@ impl Uploader {
             {
                 break;
             }
-            let mut record = self.backdated_if_immaterial(record, end.time);
+            let mut record = self.backdated_if_late(record, end.time);
             // A restore finds a time by the names, so they must show each step of the clock.
             let time_before_jump = self.time_before_jump(&record, end.time);
             let is_step =

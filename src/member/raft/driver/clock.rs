@@ -6,11 +6,18 @@ pub(super) struct Clock {
     pub(super) now_tick: u64,
     pub(super) request_timeout_ticks: u64,
     pub(super) read_timeout_ticks: u64,
+    /// Until this tick, messages may have waited in the sockets for a paused process.
+    pub(super) resuming_until_tick: u64,
 }
 
 impl Clock {
     pub(super) fn new(options: &DriverOptions) -> Self {
         let read_timeout_ticks = options.election_ticks as u64;
-        Self { now_tick: 0, request_timeout_ticks: options.request_ticks, read_timeout_ticks }
+        Self {
+            now_tick: 0,
+            request_timeout_ticks: options.request_ticks,
+            read_timeout_ticks,
+            resuming_until_tick: 0,
+        }
     }
 }

@@ -61,13 +61,14 @@ fn contradicts_committed(entry: &Entry, node: &RaftNode) -> bool {
     !log.match_term(entry.index, entry.term)
 }
 
-/// The last entry with requests that was already committed when `message` was sent. A follower
-/// that keeps up gets its entries before that.
-pub(super) fn last_missed_request(message: &Message) -> Option<Index> {
+/// The last entry with requests that may have been committed before `message` is handled. A follower
+/// that keeps up gets its entries earlier, unless it `is_resuming` after a pause.
+pub(super) fn last_missed_request(message: &Message, is_resuming: bool) -> Option<Index> {
     if message.get_msg_type() != MessageType::MsgAppend {
         return None;
     }
-    let committed = message.entries.iter().take_while(|entry| entry.index <= message.commit);
+    let committed =
+        message.entries.iter().take_while(|entry| is_resuming || entry.index <= message.commit);
     committed.filter(|entry| !entry.data.is_empty()).last().map(|entry| Index(entry.index))
 }
 

@@ -30,9 +30,16 @@ eventually has_archived 4 && eventually at 2 get key >/dev/null 2>&1 || wrong "m
 present=$(now)
 sleep 0.01
 at 0 put key last >/dev/null && eventually has_archived 5 || wrong "m2 stops archiving"
+kill -STOP "${pid_of[2]}"
+at 0 put key unseen >/dev/null || wrong "a put fails"
+paused=$(now)
+sleep 1.5
+kill -CONT "${pid_of[2]}"
+eventually has_archived 6 || wrong "m2 archives nothing after its pause"
 end_members TERM 2
 
 restores --to-time "$idle" && grep -q 'revision 2 ' "$T/out" || wrong "before an idle absence: $(last_words "$T/out")"
 ! restores --to-time "$absent" && grep -q 'ambiguous.*revisions 3 .* to 4 ' "$T/out" || wrong "during the absence: $(last_words "$T/out")"
+! restores --to-time "$paused" && grep -q 'ambiguous.*revisions 5 .* to 6 ' "$T/out" || wrong "during the pause: $(last_words "$T/out")"
 restores --to-time "$present" && grep -q 'revision 4 ' "$T/out" || wrong "after the absence: $(last_words "$T/out")"
 right
