@@ -45,6 +45,7 @@ rare_paths! {
         FailedSegment: "Making a segment fails, and its files are removed.",
     }
     "src/engine" {
+        DamageInSnapshot: "A snapshot for another member meets damage.",
         MergeInSteps: "A merge of runs in memory ends after it has proceeded in steps.",
         MergeDropped: "A checkpoint drops an unfinished merge in memory.",
         FullBranch: "A branch of a run is full, and the next one begins.",
@@ -67,7 +68,6 @@ rare_paths! {
         PausedDeletion: "An entry pauses in the deletion of a range or of the keys of a lease.",
         PausedRevocation: "A lease has more keys than one round deletes.",
         CountFromCache: "A count at an old revision begins with the remembered count of a larger range.",
-        DamageInSnapshot: "A snapshot for another member meets damage.",
     }
     "src/member" {
         CheckpointOnFullDisk: "A checkpoint finds the disk full.",

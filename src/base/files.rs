@@ -2,7 +2,7 @@
 
 use std::fs::{self, File};
 use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::Path;
 
 /// Reads a text file that a user has saved. See [`decode_text`].
@@ -65,4 +65,38 @@ pub fn write_and_rename(directory: &Path, name: &str, bytes: &[u8]) -> io::Resul
     let temporary = directory.join(format!("{name}.new"));
     write_and_sync(File::create(&temporary)?, bytes)?;
     fs::rename(&temporary, directory.join(name))
+}
+
+/// The names of a directory's entries. Empty if the directory cannot be listed.
+pub fn names(directory: &Path) -> impl Iterator<Item = String> + use<> {
+    let listed = fs::read_dir(directory).into_iter().flatten().flatten();
+    listed.map(|entry| entry.file_name().to_string_lossy().into_owned())
+}
+
+/// Whether both paths exist and lead to the same file or directory.
+pub fn is_same(path: &Path, other: &Path) -> bool {
+    let id = |path: &Path| fs::metadata(path).map(|found| (found.dev(), found.ino())).ok();
+    id(path).is_some() && id(path) == id(other)
+}
+
+/// Whether `inner` is `path` or lies in it, with symlinks resolved. False for `None`, and if either
+/// path does not exist.
+pub fn contains(path: &Path, inner: Option<&Path>) -> bool {
+    let inner = inner.and_then(|inner| fs::canonicalize(inner).ok());
+    inner.zip(fs::canonicalize(path).ok()).is_some_and(|(inner, path)| inner.starts_with(path))
+}
+
+/// Frees the name of a directory without deleting data: removes it if it is empty, and otherwise
+/// renames it durably to `.NAME.unused`. While that name is taken, `.next` is appended.
+pub fn remove_or_rename_aside(directory: &Path) -> io::Result<()> {
+    if directory.symlink_metadata().is_err() || fs::remove_dir(directory).is_ok() {
+        return Ok(());
+    }
+    let name = directory.file_name().unwrap_or_default().display();
+    let mut aside = directory.with_file_name(format!(".{name}.unused"));
+    while aside.symlink_metadata().is_ok() {
+        aside.as_mut_os_string().push(".next");
+    }
+    fs::rename(directory, &aside)?;
+    sync_path(parent(directory))
 }

@@ -101,8 +101,6 @@ pub enum Feature {
     /// Entries converted from etcd's log. A cluster that takes over etcd's data has this feature
     /// from its start.
     EntriesOfEtcd,
-    /// Snapshots that consist of the engine's files.
-    FileSnapshots,
     /// Entries with the [history](crate::history), directory ids and term nonces, and replacing a
     /// member in one entry.
     Histories,
@@ -121,7 +119,6 @@ impl Feature {
         match self {
             Self::LimitedCompares => Version(10),
             Self::EntriesOfEtcd => Version(10),
-            Self::FileSnapshots => Version(11),
             Self::Histories => Version(12),
             Self::SnapshotOffers => Version(13),
             Self::ValueChecksums => Version(14),

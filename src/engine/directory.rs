@@ -268,13 +268,6 @@ pub(crate) async fn commit_manifest<D: Disk>(
     disk.sync_directory().await.map_err(&io_error)
 }
 
-/// Durably makes the file `draft`, a B+tree in the format of earlier releases, the checkpoint. Then
-/// removes the engine's files.
-pub async fn replace<D: Disk>(disk: &D, draft: &str) -> Result<(), EngineError> {
-    commit_manifest(disk, draft, CHECKPOINT_FILE).await?;
-    remove_files(disk).await
-}
-
 /// Removes all index and history files. The caller must ensure that no manifest lists them.
 pub async fn remove_files<D: Disk>(disk: &D) -> Result<(), EngineError> {
     remove_if(disk, is_data_file).await

@@ -68,7 +68,7 @@ pub use change::ChangeId;
 pub use choice::AllowedJobs;
 pub use damage::{Checked, Damage};
 pub use directory::{
-    CHECKPOINT_FILE, EngineError, has_trailer, is_data_file, remove, remove_files, replace,
+    CHECKPOINT_FILE, EngineError, has_trailer, is_data_file, remove, remove_files,
 };
 pub use engine::{Engine, InsertionPoint};
 pub use history::{HistoryChange, HistoryCursor, ReplacedVersions, Replacements};

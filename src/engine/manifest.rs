@@ -14,8 +14,7 @@ use crate::reader::EngineReader;
 use crate::run::Run;
 use crate::sizes::EngineSizes;
 
-/// A manifest's first bytes. The tree files of 0.1.0 begin the same way, so 0.1.0 recognizes a
-/// manifest as a newer format.
+/// The first bytes of a checkpoint file, in all formats.
 pub(crate) const MAGIC: [u8; 8] = *b"urd-tree";
 pub(crate) const FORMAT: u32 = 4;
 

@@ -5,6 +5,7 @@
 
 use std::collections::VecDeque;
 
+use urd_base::coverage::RarePath;
 use urd_base::numbers::{ByteReader, put_numbers};
 use urd_base::version::NEWER;
 use urd_wal::disk::{Disk, File};
@@ -174,7 +175,9 @@ impl EngineExport {
                 ChunkPosition { role: OFFER_ROLE, file_number: 0, offset: self.estimated_bytes };
             return Ok(Some(position.chunk_with(&offer::encode(&self.manifest))));
         }
-        if !self.refill()? {
+        let refilled = self.refill();
+        RarePath::DamageInSnapshot.mark_test_coverage_if(refilled.is_err());
+        if !refilled? {
             return Ok(None);
         }
         let bytes = self.unsent.len().min(self.chunk_data_bytes);
@@ -231,8 +234,7 @@ pub struct EngineImport<D: Disk> {
 }
 
 impl<D: Disk> EngineImport<D> {
-    /// Whether a snapshot chunk has the format of [`EngineExport`], rather than the snapshot format
-    /// of an earlier release.
+    /// Whether a snapshot chunk has the format of [`EngineExport`], rather than another one.
     pub fn accepts(chunk: &[u8]) -> bool {
         chunk.starts_with(&MAGIC)
     }

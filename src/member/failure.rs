@@ -1,6 +1,7 @@
 //! Errors that are fatal to a member.
 
-use urd_store::{Damage, storage};
+use urd_engine::EngineError;
+use urd_store::Damage;
 use urd_wal::WriteError;
 
 use crate::raft::Fatal;
@@ -14,9 +15,9 @@ pub enum MemberFailure {
     #[error("write to the log: {0}")]
     Write(#[from] WriteError),
     #[error("checkpoint: {0}")]
-    Checkpoint(#[from] storage::EngineError),
+    Checkpoint(#[from] EngineError),
     #[error("install a snapshot: {0}")]
-    Install(storage::EngineError),
+    Install(EngineError),
     #[error("close the log: {0}")]
     Close(urd_wal::CloseError),
 }

@@ -25,8 +25,8 @@ use bytes::Bytes;
 use raft::eraftpb::Message;
 use urd_base::coverage::RarePath;
 use urd_base::ids::{Index, MemberId};
+use urd_engine::{EngineError, EngineImport};
 use urd_store::Store;
-use urd_store::storage::{EngineError, SnapshotImport};
 use urd_wal::disk::Disk;
 
 use crate::defragmentation::{DefragmentationStatus, Defragmenter};
@@ -158,7 +158,7 @@ impl From<ReceiveError> for String {
 }
 
 /// Receives the snapshot that `message` announces into files beside the store's.
-/// `next_chunk` takes the reply to the chunk before. `progress` gets [`SnapshotImport::progress`].
+/// `next_chunk` takes the reply to the chunk before. `progress` gets [`EngineImport::progress`].
 ///
 /// A file system may hold more than it reports, for example if it compresses. So the free space
 /// decides only after a transfer `has_lacked_space`.
@@ -174,7 +174,10 @@ pub async fn receive<D: Disk>(
 ) -> Result<UnverifiedSnapshot<D>, ReceiveError> {
     let index = Index(message.get_snapshot().get_metadata().index);
     tracing::info!(from = %MemberId(message.from), index = index.0, "receiving a snapshot");
-    let mut import = SnapshotImport::new(disk.clone());
+    let mut import = match EngineImport::begin(disk.clone()).await {
+        Ok(import) => import,
+        Err(error) => return Err(ReceiveError::of(error, &disk, index, 0).await),
+    };
     loop {
         let chunk = match next_chunk(import.reply()).await {
             Ok(Some(chunk)) => chunk,
@@ -214,7 +217,7 @@ impl ReceiveError {
 pub struct UnverifiedSnapshot<D: Disk> {
     disk: D,
     message: Message,
-    import: SnapshotImport<D>,
+    import: EngineImport<D>,
 }
 
 impl<D: Disk> UnverifiedSnapshot<D> {

@@ -5,9 +5,9 @@ use std::time::{Duration, Instant};
 
 use urd_base::coverage::RarePath;
 use urd_base::limits;
-use urd_engine::{AllowedJobs, EngineJob, JobKind, JobResult};
+use urd_engine::{AllowedJobs, EngineError, EngineJob, JobKind, JobResult};
 use urd_proto::etcdserverpb::AlarmType;
-use urd_store::{EngineStatistics, View, storage};
+use urd_store::EngineStatistics;
 use urd_wal::disk::Disk;
 
 use crate::checkpoints::{Checkpoints, THROTTLE_PAUSE_MAX};
@@ -151,7 +151,7 @@ impl<D: Disk> MemberUpkeep<D> {
                 merges: allows_merges && self.may_merge(now, &sizes),
             };
             let Some(job) = driver.next_job(allowed) else { break };
-            self.spawn_job(now, world, job, driver.published(), sizes.bytes_in_use);
+            self.spawn_job(now, world, job, sizes.bytes_in_use);
         }
         let waits_for_watchers = pending_compaction != allowed_compaction;
         RarePath::CompactionWaitsForWatchers.mark_test_coverage_if(waits_for_watchers);
@@ -163,7 +163,6 @@ impl<D: Disk> MemberUpkeep<D> {
         now: Instant,
         world: &impl World<Disk = D>,
         job: EngineJob,
-        view: &View,
         bytes_in_use: u64,
     ) {
         let disk = self.disk.clone();
@@ -171,10 +170,7 @@ impl<D: Disk> MemberUpkeep<D> {
             JobKind::Checkpoint => {
                 self.wants_checkpoint = false;
                 self.checkpoints.begin(now);
-                // This raises the data directory's format version, if `view` needs a newer one.
-                let directory_prepared = world.prepare_checkpoint(view);
                 world.spawn(async move {
-                    directory_prepared.await;
                     let result = Box::new(job.run(&disk).await);
                     let has_reserve = reserve::adjust(&disk, &result, bytes_in_use).await;
                     MemberEvent::CheckpointDone { done: result, has_reserve }
@@ -242,8 +238,8 @@ impl<D: Disk> MemberUpkeep<D> {
                     ended: total_duration,
                 });
             }
-            Ok(_) | Err(storage::EngineError::Canceled) => {}
-            Err(full @ storage::EngineError::Full { .. }) => {
+            Ok(_) | Err(EngineError::Canceled) => {}
+            Err(full @ EngineError::Full { .. }) => {
                 if kind == JobKind::Checkpoint {
                     // The first failure has released the reserve, so another attempt follows at
                     // once.

@@ -264,9 +264,6 @@ pub trait World: 'static {
 
     /// Starts a WAL write. [`MemberEvent::Written`] follows.
     fn write(&self, write: PendingLogWrite);
-    /// Prepares the data directory for a checkpoint of `view`. The future must complete before the
-    /// checkpoint is written.
-    fn prepare_checkpoint(&self, view: &View) -> impl Future<Output = ()> + 'static;
 
     /// Whether the pages of `view` do not fit into memory, so that the member must prefetch them
     /// before it applies entries.

@@ -23,7 +23,6 @@
 
 use urd_base::identity::MemberIdentity;
 use urd_base::limits::PEER_RETRY_MAX;
-use urd_base::url;
 use urd_config::{ClusterState, Config, Discovery};
 use urd_member::admission::{Admitted, DirectoryIdentity, NewcomerPlan, NewcomerRole};
 use urd_rpc::Scope;
@@ -121,7 +120,7 @@ impl IdentityClaim {
 
     fn of_later_start(
         config: &Config,
-        mut identity: StoredIdentity,
+        identity: StoredIdentity,
         mut directory_identity: Option<DirectoryIdentity>,
         start: StartContext<'_>,
     ) -> Result<Self, RunError> {
@@ -129,8 +128,6 @@ impl IdentityClaim {
         if config.discovery.is_some() {
             tracing::info!("ignoring the discovery flags, which apply only at bootstrap");
         }
-        identity
-            .fill_own_name_and_urls(&config.name, &url::texts(&config.initial_advertise_peer_urls));
         if config.reinstate
             && let Some(record) = &mut directory_identity
             && let Some(verdict) = record.encounters.superseded.take()

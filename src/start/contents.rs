@@ -1,5 +1,6 @@
 //! Finds out what a data directory holds, and prepares it for a start. `inventory` reads the
-//! directory, `plan` decides without I/O, and this file acts.
+//! directory, `plan` decides without I/O, and this file acts. Before that, `upgrade` converts old
+//! layouts and files.
 //!
 //! As in etcd, `member/snap` and the log are the whole state of a member, and other files in the
 //! data directory do not count. A start never ignores data in `member`: they would seem to be lost,
@@ -12,6 +13,7 @@
 
 mod inventory;
 mod plan;
+pub(crate) mod upgrade;
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -23,8 +25,8 @@ use urd_member::repair::marker::Marker;
 use self::inventory::{Inventory, KNOWN_NAMES_IN_MEMBER, names_without_system_files};
 use self::plan::Step;
 use crate::data_dir::{
-    DataDir, DataDirError, IDENTITY, LOCK, StoredIdentity, create_private_dir, etcd_paths, flat,
-    has_member, io_error, is_of_log, leftovers, log_end, log_move, log_owner, nested,
+    DataDir, DataDirError, IDENTITY, LOCK, StoredIdentity, create_private_dir, etcd_paths,
+    has_member, io_error, is_of_log, leftovers, log_end, log_move, log_owner,
 };
 use crate::error::RunError;
 use crate::listeners::certificates;
@@ -66,20 +68,20 @@ pub fn prepare(config: &Config, data_dir: &mut DataDir) -> Result<(), DataDirErr
     let gets_data = config.initial_cluster_state == ClusterState::Existing
         || config.auto_rejoin
         || config.restore.is_some();
+    upgrade::directory(config, data_dir)?;
     let mut taken_steps = Vec::new();
     while let Some(step) = plan::next_step(&Inventory::read(config, data_dir)?, gets_data)? {
         assert!(!taken_steps.contains(&step), "invariant: {step:?} removes its own cause");
-        take_step(&step, config, data_dir)?;
+        take_step(&step, config)?;
         taken_steps.push(step);
     }
     Ok(())
 }
 
-fn take_step(step: &Step, config: &Config, data_dir: &mut DataDir) -> Result<(), DataDirError> {
+fn take_step(step: &Step, config: &Config) -> Result<(), DataDirError> {
     let wal_dir = config.wal_dir.as_deref();
     let state = config.state_dir();
     match step {
-        Step::UpgradeLayout => data_dir.upgrade_layout(wal_dir),
         Step::RestoreIdentity(copy) => copy.restore_identity(&state),
         Step::MoveLogOutOfStateDir => log_move::move_out_of_state_dir(&config.data_dir, wal_dir),
         Step::SetAside(files) => leftovers::set_aside(&state, files),
@@ -172,7 +174,7 @@ pub fn explain_incomplete_copy(config: &Config, error: RunError) -> RunError {
 /// Whether the data directory or `--wal-dir` has data of an etcd, and there is no member of Urd
 /// yet.
 pub fn is_of_etcd(config: &Config, data_dir: &DataDir) -> bool {
-    let has_urd_member = data_dir.is_of_earlier_release() || has_member(&config.state_dir());
+    let has_urd_member = data_dir.old_layout().is_some() || has_member(&config.state_dir());
     let has_etcd_log = config.wal_dir.as_deref().is_some_and(etcd_paths::has_log);
     !has_urd_member && (has_etcd_log || etcd_paths::find_data(&config.data_dir).is_some())
 }
@@ -190,20 +192,18 @@ pub fn names_blocking_restore(data_dir: &Path) -> Result<Vec<String>, DataDirErr
             "snap" => inner_names.is_ok_and(|names| names.iter().all(|name| name == "urd")),
             "wal" => inner_names.is_ok_and(|names| names.is_empty()),
             // `etcd` and `urd.reverted` only keep old files from a switch between etcd and Urd.
-            // `urd`, the state directory of release 0.2.0, is checked below.
+            // `urd`, an old state directory, is checked below.
             name => KNOWN_NAMES_IN_MEMBER.contains(&name),
         }
     };
     let has_only_leftovers = names_without_system_files(&member)
         .is_ok_and(|names| names.iter().all(is_leftover))
         && !has_member(&state_dir(data_dir))
-        && !has_member(&nested::state_dir_of_0_2(data_dir));
+        && urd_upgrade::OldLayout::find(data_dir)?.is_none();
     found.retain(|name| match name.as_str() {
         MEMBER => !has_only_leftovers,
         LOCK | certificates::SELF_SIGNED_DIR => false,
-        // An upgrade from release 0.1.0 leaves a placeholder and links in the data directory.
-        IDENTITY => !flat::was_moved(data_dir),
-        name => !flat::is_link_or_placeholder_of_move(data_dir, name),
+        name => !urd_upgrade::is_left_by_move(data_dir, name),
     });
     Ok(found)
 }
@@ -217,7 +217,7 @@ pub fn log_names_blocking_restore(
 ) -> Result<Vec<String>, DataDirError> {
     let mut found = names_without_system_files(wal_dir)?;
     if log_owner::was_used_with(wal_dir, data_dir) {
-        found.retain(|name| !is_of_log(name) && !log_owner::is_log_token_file(name));
+        found.retain(|name| !is_of_log(name) && !urd_wal::is_owner_file(name));
     }
     Ok(found)
 }

@@ -3,8 +3,8 @@
 //!
 //! As in etcd, a member is two directories. `member/wal` or `--wal-dir` has its log. `member/snap`
 //! has all else, in the *state directory* `member/snap/urd`, and what scripts know from etcd
-//! (`etcd_paths`). A token pairs the two ([`log_owner`]). Earlier releases have other layouts
-//! (`flat`, `nested`), which a start converts.
+//! (`etcd_paths`). A token pairs the two ([`log_owner`]). A start converts other layouts
+//! ([`urd_upgrade`]), and tools read them in place.
 //!
 //! A running server holds these locks (flock), which the kernel releases when the process ends:
 //!
@@ -12,7 +12,7 @@
 //! |---|---|
 //! | the data directory, and `--wal-dir` | other servers, also before `member` exists |
 //! | `member/snap/urd/LOCK` | servers on other machines: NFS locks directories only locally |
-//! | `LOCK` and `member/urd/LOCK`, if they exist | earlier releases |
+//! | `LOCK` in the state directory of an old layout, if it exists | a server that still uses that layout |
 //!
 //! `identity.json` is written once, before the log. Later starts use its ids, not the flags, since
 //! the log belongs to these ids. In a new cluster it also has the first members, with which the
@@ -21,23 +21,23 @@
 pub(super) mod error;
 pub(super) mod etcd_paths;
 pub(super) mod files;
-pub(super) mod flat;
 pub(super) mod found_log;
 mod identity;
-mod layout;
 pub(super) mod leftovers;
 pub mod log_end;
 pub(super) mod log_move;
 pub mod log_owner;
-pub(super) mod nested;
 
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use urd_config::{log_dir, state_dir};
-pub use urd_store::storage::CHECKPOINT_FILE;
+pub(super) use urd_base::files::names;
+use urd_config::{engine_dir, log_dir, state_dir};
+pub use urd_engine::CHECKPOINT_FILE;
+use urd_upgrade::{OldLayout, OwnFlags};
+use urd_wal::KnownEnd;
 pub use urd_wal::disk::free_bytes;
 use urd_wal::disk::read_only::ReadOnlyDisk;
 
@@ -46,13 +46,12 @@ pub(super) use self::error::{io_error, listed};
 pub use self::etcd_paths::is_etcd_database;
 pub use self::files::MIGRATED;
 pub(super) use self::files::{
-    MEMBERS, create_private_dir, has_log, is_of_log, names, read_if_exists, remove, rename,
-    replace, set_member_aside, sync, with_checksum,
+    MEMBERS, create_private_dir, has_log, is_of_log, read_if_exists, remove, rename, replace,
+    set_member_aside, sync, with_checksum,
 };
 use self::found_log::FoundLog;
+pub use self::identity::StoredIdentity;
 pub(super) use self::identity::{IDENTITY, store as store_identity};
-pub use self::identity::{StoredIdentity, refuse_first_release};
-pub(super) use self::layout::{DataDirLayout, has_member};
 
 pub(super) const LOCK: &str = "LOCK";
 
@@ -67,7 +66,7 @@ enum LockMode {
 #[derive(Debug)]
 pub struct DataDir {
     path: PathBuf,
-    layout: DataDirLayout,
+    old_layout: Option<OldLayout>,
     lock_mode: LockMode,
     /// The files and directories that this process has locked. Closing one releases its lock.
     locks: Vec<File>,
@@ -81,43 +80,40 @@ impl DataDir {
         Self::lock(path, LockMode::Exclusive)
     }
 
-    /// Takes shared locks on an existing data directory of this or an earlier release, to keep out
+    /// Takes shared locks on an existing data directory, to keep out
     /// servers. Writes nothing.
     pub fn open_read_only(path: &Path) -> Result<Self, DataDirError> {
         Self::lock_existing(path, LockMode::Shared)
     }
 
-    /// Takes exclusive locks on an existing data directory of this or an earlier release, for a
+    /// Takes exclusive locks on an existing data directory, for a
     /// tool that changes its files.
     pub fn open_existing(path: &Path) -> Result<Self, DataDirError> {
         Self::lock_existing(path, LockMode::Exclusive)
     }
 
-    /// Locks a data directory that must exist. Refuses one whose move from release 0.1.0 was
+    /// Locks a data directory that must exist. Refuses one whose move from an old layout was
     /// interrupted: a server must finish that.
     fn lock_existing(path: &Path, lock_mode: LockMode) -> Result<Self, DataDirError> {
         fs::read_dir(path).map_err(|source| io_error("read the directory", path, source))?;
         let data_dir = Self::lock(path, lock_mode)?;
-        match data_dir.layout {
-            DataDirLayout::Moving => Err(DataDirError::Moving(path.to_owned())),
-            DataDirLayout::Current | DataDirLayout::Nested | DataDirLayout::Flat => Ok(data_dir),
-        }
+        data_dir.old_layout().map_or(Ok(()), OldLayout::check_whole)?;
+        Ok(data_dir)
     }
 
-    /// Locks the directory and the lock files of all releases in it, and then finds out which
-    /// release's layout it has.
+    /// Locks the directory and all lock files in it. The layout is read last, when no other process
+    /// can change it.
     fn lock(path: &Path, lock_mode: LockMode) -> Result<Self, DataDirError> {
-        // A placeholder: the layout is read last, when no other process can change it.
-        let layout = DataDirLayout::Current;
-        let mut data_dir = Self { path: path.to_owned(), layout, lock_mode, locks: Vec::new() };
+        let mut data_dir =
+            Self { path: path.to_owned(), old_layout: None, lock_mode, locks: Vec::new() };
         data_dir.lock_directory(path)?;
         // Lock only the lock files that exist: a copy of a data directory may have none.
-        for directory in [path, &nested::state_dir_of_0_2(path), &state_dir(path)] {
+        for directory in urd_upgrade::old_state_dirs(path).into_iter().chain([state_dir(path)]) {
             if directory.join(LOCK).is_file() {
-                data_dir.lock_file(directory)?;
+                data_dir.lock_file(&directory)?;
             }
         }
-        data_dir.layout = DataDirLayout::of(path)?;
+        data_dir.old_layout = OldLayout::find(path)?;
         Ok(data_dir)
     }
 
@@ -171,29 +167,23 @@ impl DataDir {
         Ok(())
     }
 
-    /// Finds out again where the member's files are, after they were moved.
-    pub(super) fn update_layout(&mut self) -> Result<DataDirLayout, DataDirError> {
-        self.layout = DataDirLayout::of(&self.path)?;
-        Ok(self.layout)
-    }
-
-    /// Whether the member's files are where an earlier release has them.
-    pub fn is_of_earlier_release(&self) -> bool {
-        self.layout != DataDirLayout::Current
+    /// `None` if the member's files are in their current places, as after [`Self::upgrade`].
+    pub fn old_layout(&self) -> Option<&OldLayout> {
+        self.old_layout.as_ref()
     }
 
     /// The directory with all of the member's state except its log, such as `identity.json` and the
     /// store's files.
     pub fn state_dir(&self) -> PathBuf {
-        self.layout.state_dir(&self.path)
+        self.old_layout().map_or_else(|| state_dir(&self.path), OldLayout::state_dir)
     }
 
     /// The directory of the member's log, for the value of `--wal-dir`.
     pub fn log_dir(&self, wal_dir: Option<&Path>) -> PathBuf {
-        // Earlier releases keep the log inside the state directory, and so does a member until its
+        // Old layouts have the log inside the state directory, and so does a member until its
         // log is moved out.
         let inner_log = log_move::inner_log_dir(&self.state_dir());
-        if wal_dir.is_none() && (self.is_of_earlier_release() || inner_log.exists()) {
+        if wal_dir.is_none() && (self.old_layout.is_some() || inner_log.exists()) {
             return inner_log;
         }
         log_dir(&self.path, wal_dir)
@@ -209,46 +199,25 @@ impl DataDir {
     /// The log is missing, or belongs to another member or copy.
     pub fn checked_log(&self, wal_dir: Option<&Path>) -> Result<ReadOnlyDisk, DataDirError> {
         let log = self.find_log(wal_dir);
+        urd_upgrade::check_log_owner(&log.state_dir, &log.directory)?;
         Ok(ReadOnlyDisk::new(&log.directory).without(log.check()?.to_vec()))
     }
 
-    /// Moves the files of an earlier release to the state directory, or continues an interrupted
-    /// move. The log is then inside that directory, until `log_move::move_out_of_state_dir` moves
-    /// it out.
-    pub(super) fn upgrade_layout(&mut self, wal_dir: Option<&Path>) -> Result<(), DataDirError> {
-        let path = self.path.clone();
-        // A flat directory first becomes a nested one. The `LOCK` keeps release 0.1.0 from starting
-        // meanwhile.
-        if self.layout != DataDirLayout::Nested {
-            self.lock_file(&path)?;
-            flat::move_files(&path, wal_dir)?;
-        }
-        flat::remove_old_links(&path)?;
-        nested::move_files(&path)?;
-        self.layout = DataDirLayout::Current;
-        tracing::info!(to = %self.state_dir().display(), "moved the files of an earlier release");
-        self.lock_state_dir()
+    /// [`log_end::read`] for a directory that may not have been converted.
+    pub fn known_log_end(&self) -> Result<KnownEnd, String> {
+        let state = self.state_dir();
+        urd_upgrade::read_old_log_end(&state)
+            .map_or_else(|| log_end::read(&state), |it| Ok(it.into()))
     }
 
-    /// Moves the member's files to `member/urd` (`Nested`), where release 0.2.0 finds them, and
-    /// links them into the data directory if release 0.1.0 (`flat`) has had them there. The next
-    /// start of this release moves them again.
-    ///
-    /// # Errors
-    /// A file cannot be moved. This release still opens the directory, and the call can be
-    /// repeated.
-    pub fn move_back(&mut self, wal_dir: Option<&Path>) -> Result<(), DataDirError> {
-        if self.layout == DataDirLayout::Current {
-            nested::move_back(&self.path, wal_dir)?;
-            self.layout = DataDirLayout::Nested;
-        }
-        if self.layout == DataDirLayout::Nested {
-            nested::link_back(&self.path)?;
-            let failed = |source| io_error("create links in", &self.path, source);
-            // This does nothing unless release 0.1.0 has used the directory.
-            flat::create_old_links(&self.path).map_err(failed)?;
-        }
-        Ok(())
+    /// Converts old layouts and files, except for the store.
+    pub(super) fn upgrade(
+        &mut self,
+        wal_dir: Option<&Path>,
+        own: OwnFlags<'_>,
+    ) -> Result<(), DataDirError> {
+        urd_upgrade::directory(&self.path, wal_dir, own)?;
+        self.old_layout.take().map_or(Ok(()), |_| self.lock_state_dir())
     }
 
     pub fn write_first_identity(&self, identity: &StoredIdentity) -> Result<(), DataDirError> {
@@ -262,10 +231,22 @@ impl DataDir {
     }
 }
 
+/// Whether a state directory has a member's identity or data. Until it has, a start there is a
+/// first one. After a restore, the log lies inside it until it is moved to `member/wal`.
+pub(super) fn has_member(state_dir: &Path) -> bool {
+    let store = engine_dir(state_dir);
+    let files = [state_dir.join(IDENTITY), state_dir.join(MEMBERS), store.join(CHECKPOINT_FILE)];
+    files.iter().any(|file| file.exists())
+        || has_log(&log_move::inner_log_dir(state_dir))
+        || names(&store).any(|name| name.ends_with(".history"))
+}
+
 /// Reads `identity.json` in `state_dir`. `None` if it does not exist.
 pub(super) fn read_identity(state_dir: &Path) -> Result<Option<StoredIdentity>, DataDirError> {
     let path = state_dir.join(IDENTITY);
     let Some(bytes) = read_if_exists(&path)? else { return Ok(None) };
+    // Tools read a directory that no start has converted.
+    let bytes = urd_upgrade::convert_identity(&bytes, OwnFlags::default()).unwrap_or(bytes);
     identity::parse(&path, &bytes).map(Some)
 }
 
@@ -335,16 +316,9 @@ mod tests {
     }
 
     #[test]
-    fn the_format_for_newer_versions_has_the_same_content() {
-        let directory = tempfile::tempdir().unwrap();
-        let data_dir = DataDir::open(directory.path()).unwrap();
-        assert!(refuse_first_release(&data_dir.state_dir()).is_err());
-        data_dir.write_first_identity(&fresh()).unwrap();
-        for _ in 0..2 {
-            refuse_first_release(&data_dir.state_dir()).unwrap();
-            let stored = data_dir.stored_identity().unwrap().unwrap();
-            assert_eq!(stored, StoredIdentity { format: 3, ..fresh() });
-        }
+    fn format_3_has_the_same_content() {
+        let json = serde_json::to_vec(&StoredIdentity { format: 3, ..fresh() }).unwrap();
+        assert!(identity::parse(Path::new(IDENTITY), &json).unwrap().is_equivalent_to(&fresh()));
     }
 
     #[test]
@@ -400,13 +374,16 @@ mod tests {
 
     #[test]
     fn each_invalid_id_has_its_reason() {
+        let directory = tempfile::tempdir().unwrap();
+        let data_dir = DataDir::open(directory.path()).unwrap();
         for (member, voters, reason) in
             [(0, "0", "id is 0"), (2, "2,2", "same id"), (2, "3", "not among")]
         {
             let json = format!(
                 r#"{{"format":1,"cluster_id":1,"member_id":{member},"voters":[{voters}]}}"#
             );
-            let error = identity::parse(Path::new(IDENTITY), json.as_bytes()).unwrap_err();
+            write_identity(&data_dir, &json);
+            let error = data_dir.stored_identity().unwrap_err();
             assert!(error.to_string().contains(reason), "{error}");
         }
     }
@@ -421,17 +398,15 @@ mod tests {
     }
 
     #[test]
-    fn format_1_is_read() {
+    fn format_1_is_converted() {
         let directory = tempfile::tempdir().unwrap();
-        let data_dir = DataDir::open(directory.path()).unwrap();
-        let content = r#"{"format":1,"cluster_id":1,"member_id":2,"voters":[2]}"#;
-        write_identity(&data_dir, content);
-        let mut stored = data_dir.stored_identity().unwrap().unwrap();
-        let expected = fresh();
-        let [own] = &expected.initial_members[..] else { panic!("one member") };
-        stored.fill_own_name_and_urls(&own.name, &own.peer_urls);
-        assert_eq!(stored, expected);
-        stored.fill_own_name_and_urls("other", &[]);
-        assert_eq!(stored, expected, "only what was missing is put in");
+        let mut data_dir = DataDir::open(directory.path()).unwrap();
+        write_identity(&data_dir, r#"{"format":1,"cluster_id":1,"member_id":2,"voters":[2]}"#);
+        assert_eq!(data_dir.stored_identity().unwrap().unwrap().ids(), fresh().ids());
+        let peer_urls = &first_member(2).peer_urls;
+        for name in ["a", "other"] {
+            data_dir.upgrade(None, OwnFlags { name, peer_urls }).unwrap();
+            assert_eq!(data_dir.stored_identity().unwrap(), Some(fresh()));
+        }
     }
 }

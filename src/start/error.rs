@@ -114,7 +114,7 @@ pub enum RunError {
     #[error("open the checkpoint's directory {directory}: {source}{}", ownership::explain(directory.as_ref(), source))]
     EngineDir { directory: String, source: io::Error },
     #[error("{source}{}", ownership::explain(directory.as_ref(), source))]
-    OpenCheckpoint { directory: String, source: urd_store::storage::EngineError },
+    OpenCheckpoint { directory: String, source: urd_engine::EngineError },
     #[error("open the checkpoint: {0}")]
     Store(#[from] urd_store::StoreFault),
     #[error("replay the log: {0}")]

@@ -13,6 +13,7 @@
 //! 4. The member's identity (`claim`). A first start finds the other members (`discovery`), and
 //!    bootstraps or joins their cluster ([`admission`]).
 //! 5. The other listeners (`listen`). After that a first start creates `member`, with the identity.
+//!    A later one converts a store of an old format (`contents::upgrade`).
 //!
 //! The result is a [`PreparedMember`], which the crate `urd-server` serves.
 //!

@@ -26,7 +26,6 @@ use urd_engine::Engine;
 use urd_member::admission::DirectoryIdentity;
 use urd_member::raft::entry;
 use urd_store::Store;
-use urd_store::storage;
 use urd_wal::disk::plain::PlainDisk;
 
 pub use self::error::NewMemberError;
@@ -55,6 +54,7 @@ pub struct NewMemberTarget {
 pub fn check_place(data_dir: &Path, wal_dir: Option<&Path>) -> Result<(), NewMemberError> {
     require_empty(data_dir, contents::names_blocking_restore(data_dir)?)?;
     let Some(wal_dir) = wal_dir else { return Ok(()) };
+    urd_upgrade::convert_log_token(data_dir, wal_dir).map_err(data_dir::DataDirError::from)?;
     require_empty(wal_dir, contents::log_names_blocking_restore(data_dir, wal_dir)?)
 }
 
@@ -132,7 +132,7 @@ impl NewMember {
                 return Ok(());
             }
             block_on(engine.checkpoint_if_full(&disk)).map_err(|failure| match failure {
-                storage::EngineError::Full { .. } => {
+                urd_engine::EngineError::Full { .. } => {
                     io::Error::new(io::ErrorKind::StorageFull, failure)
                 }
                 failure => io::Error::other(failure),
@@ -247,14 +247,10 @@ impl NewMember {
                 urd_engine::remove_files(&disk).await?;
             }
         }
-        let needs_newer_release = store.is_some_and(|store| !store.view().fits_first_release());
         write_log(log_directory, applied, hard_state, entries).await.map_err(|reason| {
             NewMemberError::Log { directory: log_directory.to_owned(), reason }
         })?;
         self.locked_build_dir.write_first_identity(&self.target.identity)?;
-        if needs_newer_release {
-            data_dir::refuse_first_release(&self.state_dir())?;
-        }
         Ok(())
     }
 

@@ -9,6 +9,7 @@ use urd_base::limits;
 use urd_client::Client;
 use urd_client::tls::TlsIdentity;
 use urd_config::Config;
+use urd_engine::EngineError;
 use urd_insight::starting::NotReady;
 use urd_member::MemberEnd;
 use urd_rpc::Scope;
@@ -223,10 +224,17 @@ fn start(
             contents::prepare(config, &mut data_dir)?;
         }
         DataStep::BeginEmpty => expects_data = restoring::require_empty_archive(config, start)?,
-        DataStep::Repair(identity) => match session::run(config, &identity, start)? {
-            RepairEnd::Repaired => {}
-            RepairEnd::Removed => return Ok(MemberEnd::Removed),
-        },
+        DataStep::Repair(identity) => {
+            match contents::upgrade::store(config, start) {
+                // The repair finds this damage too, and replaces the store.
+                Err(RunError::OpenCheckpoint { source: EngineError::Damaged(_), .. }) => {}
+                converted => converted?,
+            }
+            match session::run(config, &identity, start)? {
+                RepairEnd::Repaired => {}
+                RepairEnd::Removed => return Ok(MemberEnd::Removed),
+            }
+        }
         DataStep::Keep => {}
     }
 
@@ -235,10 +243,12 @@ fn start(
     let force_new_cluster = config.force_new_cluster && claim.has_data();
     let config = &Config { force_new_cluster, ..config.clone() };
 
-    // Step 5: open the listeners for clients and peers, and create the member's directories.
+    // Step 5: open the listeners for clients and peers, create the member's directories, and
+    // convert a store of an old format.
     start.open_listeners(config)?;
-    let listeners = opened_listeners.into_inner().expect("invariant: they have just been opened");
     create_member(config, &mut data_dir, &claim)?;
+    contents::upgrade::store(config, start)?;
+    let listeners = opened_listeners.into_inner().expect("invariant: they have been opened");
     if force_new_cluster {
         apart::clear(config);
     }

@@ -72,7 +72,7 @@ pub fn check_records(view: &View) -> Result<(), StoreFault> {
     Ok(())
 }
 
-pub(super) fn is_valid_record(key: &[u8], value: &[u8]) -> bool {
+pub fn is_valid_record(key: &[u8], value: &[u8]) -> bool {
     match key {
         _ if keys::is_v2(key) => v2::is_valid_record(key, value),
         _ if keys::is_auth(key) => auth::is_valid_record(key, value),
@@ -85,7 +85,7 @@ pub(super) fn is_valid_record(key: &[u8], value: &[u8]) -> bool {
     }
 }
 
-pub(super) fn unreadable_record_message(key: &[u8]) -> String {
+pub fn unreadable_record_message(key: &[u8]) -> String {
     format!("the record at {} is not readable", key.escape_ascii())
 }
 

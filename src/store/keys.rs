@@ -67,7 +67,7 @@ const V2_NUMBERS: u8 = 0x13;
 /// `attached`.
 const LEASE_KEY_BYTES: usize = 1 + 8;
 
-pub(super) const META_KEY: &[u8] = &[META];
+pub const META_KEY: &[u8] = &[META];
 pub(super) const LEASES_BEGIN: &[u8] = &[LEASE];
 pub(super) const LEASES_END: &[u8] = &[LEASE + 1];
 pub(super) const ATTACHED_BEGIN: &[u8] = &[ATTACHED];
@@ -80,7 +80,7 @@ pub(super) const AUTH_KEY: &[u8] = &[AUTH];
 pub(super) const USERS_BEGIN: &[u8] = &[USER];
 pub(super) const USERS_END: &[u8] = &[USER + 1];
 pub(super) const ROLES_END: &[u8] = &[ROLE + 1];
-pub(super) const MIGRATION_KEY: &[u8] = &[MIGRATION];
+pub const MIGRATION_KEY: &[u8] = &[MIGRATION];
 pub(super) const LEASE_HOLD_KEY: &[u8] = &[MIGRATION, 0];
 pub(super) const SOURCE_KEY: &[u8] = &[MIGRATION, 1];
 const STAGED_STEP_PREFIX: &[u8] = &[MIGRATION, 2];

@@ -21,8 +21,7 @@
 //!   parts. [`watch`]: changes since a revision. `hash`: compares members.
 //! - `changes`, `tables`, `versions`: the whole data, for tools and for files in etcd's format.
 //!   [`load`]: builds a store from another program's data. [`usage`]: sizes by prefix.
-//! - [`storage`]: opens the store's directory, receives snapshots into it, and converts it. `tree`:
-//!   the B+tree in which earlier releases kept all data. Only `storage` uses it.
+//! - [`raw`]: the records as bytes, for the conversion of old data.
 //! - `prefetch`: reads pages before the log shard needs them. `look_ups`: finds the keys of an
 //!   entry's puts together.
 //! - [`auth`]: users and roles. [`v2`]: the keyspace of etcd's v2 API. [`migration`]: a migration
@@ -57,7 +56,7 @@ pub mod lease;
 pub mod load;
 pub mod members;
 pub mod migration;
-pub mod storage;
+pub mod raw;
 pub mod usage;
 pub mod v2;
 pub mod validate;
@@ -101,7 +100,6 @@ mod state;
 mod store;
 mod table_scan;
 mod tables;
-mod tree;
 mod txn;
 mod value;
 mod versions;

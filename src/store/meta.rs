@@ -18,7 +18,7 @@ use urd_base::limits::NUMBER_MAX;
 
 const META_BYTES: usize = 5 * 8;
 /// The compacted revision before the first compaction, as in etcd.
-pub(super) const NOT_COMPACTED: Revision = Revision(-1);
+pub const NOT_COMPACTED: Revision = Revision(-1);
 
 /// Index and term of the last raft entry that a view or a checkpoint contains.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -28,15 +28,15 @@ pub struct Stamp {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct StoreMeta {
-    pub(super) applied: Index,
-    pub(super) term: Term,
+pub struct StoreMeta {
+    pub applied: Index,
+    pub term: Term,
     pub(super) revision: Revision,
     /// The revision of the last compaction, or -1 before the first one. Invariant: at most
     /// `revision`.
-    pub(super) compacted: Revision,
+    pub compacted: Revision,
     /// Superseded changes up to this revision have been removed. Invariant: at most `compacted`.
-    pub(super) finished_compaction: Revision,
+    pub finished_compaction: Revision,
 }
 
 impl Default for StoreMeta {
@@ -64,7 +64,7 @@ impl StoreMeta {
         numbers.as_flattened().try_into().expect("invariant: five numbers")
     }
 
-    pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
+    pub fn decode(bytes: &[u8]) -> Option<Self> {
         let (&[applied, term, revision, compacted, finished_compaction], []) = bytes.as_chunks()
         else {
             return None;

@@ -17,7 +17,6 @@ mod model;
 mod oracle;
 mod scripts;
 mod slices;
-mod tree_conversion;
 mod usage;
 mod validation;
 mod versions;
@@ -28,7 +27,7 @@ use bytes::Bytes;
 use futures_lite::future::block_on;
 use urd_base::ids::{Index, Term};
 use urd_base::version::SUPPORTED_VERSIONS;
-use urd_engine::{HistoryChange, HistoryCursor, TableCursor};
+use urd_engine::{EngineExport, EngineImport, HistoryChange, HistoryCursor, TableCursor};
 use urd_proto::etcdserverpb::request_op::Request;
 use urd_proto::etcdserverpb::{
     CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
@@ -37,10 +36,7 @@ use urd_wal::disk::memory::MemoryDisk;
 
 use super::command::{Batch, BatchBuilder, ClusterVersion, Command};
 use super::{CommandOutcome, CommandResponse, Store, View, check};
-use crate::{membership, storage};
-
-/// Small enough that converting the data of an earlier release takes several steps.
-const STEP_BYTES: u64 = 2000;
+use crate::membership;
 
 /// A store to which commands are applied one after the other, as from a raft log.
 #[derive(Default)]
@@ -130,13 +126,13 @@ impl Feed {
 }
 
 fn open(disk: &MemoryDisk) -> Store {
-    Store::open(block_on(storage::open_in_steps(disk, u64::MAX, STEP_BYTES)).expect("sound files"))
-        .expect("a store")
+    Store::open(block_on(urd_engine::open(disk)).expect("sound files")).expect("a store")
 }
 
 /// Sends a snapshot to an empty directory.
-fn receive(mut stream: storage::SnapshotExport) -> Store {
-    let mut import = storage::SnapshotImport::in_steps(MemoryDisk::new(512), STEP_BYTES);
+fn receive(mut stream: EngineExport) -> Store {
+    let mut import =
+        block_on(EngineImport::begin(MemoryDisk::new(512))).expect("a disk that works");
     while let Some(chunk) = stream.next_chunk().expect("sound files") {
         import = block_on(import.write(&chunk)).expect("a sound chunk");
     }

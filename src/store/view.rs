@@ -120,20 +120,6 @@ impl View {
         EngineExport::new(&self.0.snapshot)
     }
 
-    pub(super) fn may_have_compressed_values(&self) -> bool {
-        self.0.state.may_have_compressed_values
-    }
-
-    /// Whether Urd's first release could read this view.
-    pub fn fits_first_release(&self) -> bool {
-        let StoreState { may_have_compressed_values, auth, migration_record, hold, .. } =
-            &self.0.state;
-        !may_have_compressed_values
-            && !auth.has_changed()
-            && migration_record.is_none()
-            && hold.is_none()
-    }
-
     pub fn stamp(&self) -> Stamp {
         Stamp { index: self.applied(), term: self.term() }
     }

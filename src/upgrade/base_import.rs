@@ -1,87 +1,45 @@
-//! Receives the stream of a snapshot, of this release or an earlier one.
+//! Imports the base of an archive. A base of format 1 has the stream of a B+tree, and later ones
+//! have that of the engine's files.
 
-use urd_engine::{EngineError, StagedStore};
+use urd_engine::{EngineError, EngineImport, StagedStore};
 use urd_wal::disk::Disk;
 
-use super::directory::CONVERSION_STEP_BYTES;
-use crate::tree;
+use crate::tree::Receiver;
 
-/// Writes a received snapshot to the store's directory. Only one import may use a directory at a
-/// time. After an error its files are removed, and the directory is as before.
-pub struct SnapshotImport<D: Disk> {
-    disk: D,
-    conversion_step_bytes: u64,
-    /// The importer for the snapshot's format. `None` before the first chunk.
-    importer: Option<Importer<D>>,
-}
+/// Writes a base to the store's directory. After an error, the directory is as before.
+pub struct BaseImport<D: Disk>(Importer<D>);
 
 enum Importer<D: Disk> {
-    Files(urd_engine::EngineImport<D>),
-    Tree(tree::Receiver<D>),
+    /// The first chunk will decide the format.
+    Empty(D),
+    Files(Box<EngineImport<D>>),
+    Tree(Receiver<D>),
 }
 
-impl<D: Disk> SnapshotImport<D> {
+impl<D: Disk> BaseImport<D> {
     pub fn new(disk: D) -> Self {
-        Self::in_steps(disk, CONVERSION_STEP_BYTES)
+        Self(Importer::Empty(disk))
     }
 
-    /// An import that buffers about `conversion_step_bytes` at a time if it has to convert the
-    /// snapshot of an earlier release.
-    pub fn in_steps(disk: D, conversion_step_bytes: u64) -> Self {
-        Self { disk, conversion_step_bytes, importer: None }
-    }
-
-    /// Writes the next chunk of the received snapshot to disk. The first chunk
-    /// decides the format: the engine's files, or the B+tree of an earlier release.
-    pub async fn write(mut self, chunk: &[u8]) -> Result<Self, EngineError> {
-        let disk = self.disk.clone();
-        let importer = match self.importer.take() {
-            Some(importer) => importer,
-            None if urd_engine::EngineImport::<D>::accepts(chunk) => {
-                Importer::Files(urd_engine::EngineImport::begin(disk).await?)
+    pub async fn write(self, chunk: &[u8]) -> Result<Self, EngineError> {
+        Ok(Self(match self.0 {
+            Importer::Empty(disk) if EngineImport::<D>::accepts(chunk) => {
+                Importer::Files(Box::new(EngineImport::begin(disk).await?.write(chunk).await?))
             }
-            None => Importer::Tree(tree::Receiver::begin(disk).await?),
-        };
-        self.importer = Some(match importer {
-            Importer::Files(import) => Importer::Files(import.write(chunk).await?),
+            Importer::Empty(disk) => {
+                Importer::Tree(Receiver::begin(disk).await?.write(chunk).await?)
+            }
+            Importer::Files(import) => Importer::Files(Box::new(import.write(chunk).await?)),
             Importer::Tree(receiver) => Importer::Tree(receiver.write(chunk).await?),
-        });
-        Ok(self)
+        }))
     }
 
-    /// The reply to the last chunk, for its sender.
-    pub fn reply(&self) -> Vec<u8> {
-        match &self.importer {
-            Some(Importer::Files(import)) => import.reply(),
-            _ => Vec::new(),
-        }
-    }
-
-    /// The bytes that are here, and the estimated size of the snapshot. 0 means unknown.
-    pub fn progress(&self) -> (u64, u64) {
-        match &self.importer {
-            Some(Importer::Files(import)) => import.progress(),
-            _ => (0, 0),
-        }
-    }
-
-    /// Makes the snapshot durable, after converting it if it is an earlier release's tree. Fails if
-    /// it is incomplete or unreadable.
+    /// Makes the store durable. Fails if the base is incomplete or damaged.
     pub async fn finish(self) -> Result<StagedStore<D>, EngineError> {
-        match self.importer {
-            Some(Importer::Files(import)) => import.finish().await,
-            Some(Importer::Tree(receiver)) => receiver.finish(self.conversion_step_bytes).await,
-            // No chunk has arrived.
-            None => Err(EngineError::Refused("there are none".to_owned())),
-        }
-    }
-
-    /// Removes the files of a snapshot that was received in part, except those that the next one can use.
-    pub async fn discard(self) {
-        match self.importer {
-            Some(Importer::Files(import)) => import.discard().await,
-            Some(Importer::Tree(receiver)) => receiver.discard().await,
-            None => {}
+        match self.0 {
+            Importer::Empty(_) => Err(EngineError::Refused("there are none".to_owned())),
+            Importer::Files(import) => import.finish().await,
+            Importer::Tree(receiver) => receiver.finish().await,
         }
     }
 }

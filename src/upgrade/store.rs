@@ -1,40 +1,81 @@
-//! Opens the store's directory, of this release or an earlier one.
+//! Converts a store whose checkpoint is the B+tree of release 0.1.0.
 
-use urd_engine::{Engine, EngineError};
+use urd_engine::{CHECKPOINT_FILE, Engine, EngineError};
 use urd_wal::disk::{Disk, ReadDisk};
 
-use crate::tree;
+use crate::tree::{self, STEP_BYTES, has_tree_format};
 
-/// Bytes that one step of converting an earlier release's data buffers in memory, before they can
-/// be written to disk.
-pub(super) const CONVERSION_STEP_BYTES: u64 = 128 << 20;
-
-/// Opens the store's directory for writing. An earlier release's data are converted first. Fails if
-/// that needs more disk space than `free_bytes`.
-pub async fn open<D: Disk>(disk: &D, free_bytes: u64) -> Result<Engine, EngineError> {
-    open_in_steps(disk, free_bytes, CONVERSION_STEP_BYTES).await
+/// Replaces a B+tree in the store's directory with the engine's files. They are written beside it,
+/// and one rename puts them in its place, so a power cut or a full disk loses nothing.
+///
+/// # Errors
+/// The tree is damaged, or the conversion needs more disk space than `free_bytes`.
+pub async fn convert_store<D: Disk>(disk: &D, free_bytes: u64) -> Result<(), EngineError> {
+    convert_in_steps(disk, free_bytes, STEP_BYTES).await
 }
 
-/// Like [`open`], but a conversion buffers about `step_bytes` at a time.
-pub async fn open_in_steps<D: Disk>(
+pub(crate) async fn convert_in_steps<D: Disk>(
     disk: &D,
     free_bytes: u64,
     step_bytes: u64,
-) -> Result<Engine, EngineError> {
-    if tree::has_tree_format(disk).await? {
-        return tree::convert_directory(disk, free_bytes, step_bytes).await;
+) -> Result<(), EngineError> {
+    if !has_tree_format(disk).await? {
+        return Ok(());
     }
-    urd_engine::open(disk).await
+    // Remove the engine files that an interrupted conversion may have left.
+    urd_engine::remove_files(disk).await?;
+    let mut warnings = Vec::new();
+    let tree = tree::open(disk, CHECKPOINT_FILE, &mut warnings).await?;
+    for warning in &warnings {
+        tracing::warn!("{warning}");
+    }
+    let converted = match tree {
+        Some(tree) => tree::convert(disk, tree, free_bytes, step_bytes).await?.install().await,
+        // Without a complete checkpoint, the store begins empty.
+        None => {
+            urd_engine::remove(disk, CHECKPOINT_FILE).await?;
+            urd_engine::open(disk).await
+        }
+    };
+    converted.map(drop)
 }
 
-/// Opens the store's directory read-only. The B+tree of release 0.1.0 is converted in memory, and
-/// may add to `warnings`.
-pub async fn read<D: ReadDisk>(
+/// Reads the store's directory of any release without changing it. A B+tree is converted in memory,
+/// and adds to `warnings` if its last checkpoint was interrupted.
+pub async fn read_store<D: ReadDisk>(
     disk: &D,
     warnings: &mut Vec<String>,
 ) -> Result<Engine, EngineError> {
-    if tree::has_tree_format(disk).await? {
-        return tree::read_directory(disk, warnings).await;
+    if !has_tree_format(disk).await? {
+        return urd_engine::read(disk).await;
     }
-    urd_engine::read(disk).await
+    match tree::open(disk, CHECKPOINT_FILE, warnings).await? {
+        Some(tree) => tree::convert_in_memory(tree),
+        None => Ok(Engine::new()),
+    }
+}
+
+/// What a copy of a checkpoint file has without the other files of its directory.
+pub enum CheckpointFile {
+    /// The file is of an earlier release, and has all data.
+    Whole(Box<Engine>),
+    /// The file only lists other files.
+    List,
+    /// The file cannot be opened as a checkpoint.
+    Unknown,
+}
+
+/// Reads a copy of a checkpoint file without the rest of its directory. Fails only for a tree with
+/// a valid meta page and other damaged pages.
+pub async fn read_checkpoint_file<D: ReadDisk>(
+    disk: &D,
+    name: &str,
+) -> Result<CheckpointFile, EngineError> {
+    let mut ignored_warnings = Vec::new();
+    Ok(match tree::open(disk, name, &mut ignored_warnings).await {
+        Ok(Some(tree)) => CheckpointFile::Whole(Box::new(tree::convert_in_memory(tree)?)),
+        // The engine's manifest begins like a tree, with a higher format number.
+        Err(EngineError::Newer { .. }) => CheckpointFile::List,
+        Ok(None) | Err(_) => CheckpointFile::Unknown,
+    })
 }

@@ -11,7 +11,7 @@
 //!
 //! Files have format 3: the identifier is the last hash in the file's name, and the member is 0. A
 //! file with a legacy name has its timeline as its identifier, and format 1 or 2. A base of format
-//! 1 has the stream of release 0.1.0.
+//! 1 has the stream of a B+tree, which `urd_upgrade` converts.
 //!
 //! A record's revision is 0 if it is not known. Each checksum covers all other bytes of its part.
 //! Revision and time are those after the entry. Files are written under another name, made durable,

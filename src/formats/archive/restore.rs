@@ -5,12 +5,13 @@ use thiserror::Error;
 use urd_archive_settings::UtcTime;
 use urd_base::history::{ClusterHistory, Origin};
 use urd_base::ids::Revision;
+use urd_engine::EngineError;
 use urd_store::command::{Batch, BatchBuilder, Command};
 use urd_store::migration::{
     self, Finish, MigrationRecord, Phase, Release, SetPhase, Settled, Step,
 };
-use urd_store::storage::{EngineError, SnapshotImport};
 use urd_store::{Checked, Damage, Store, StoreFault};
+use urd_upgrade::BaseImport;
 use urd_wal::disk::Disk;
 
 use super::catalogue::{
@@ -153,7 +154,7 @@ impl<D: Disk> Restored<D> {
         disk: D,
     ) -> Result<Self, RestoreError> {
         let (mut reader, owner) = archive.open_reader(base)?;
-        let mut import = SnapshotImport::new(disk.clone());
+        let mut import = BaseImport::new(disk.clone());
         let name_damaged_file = |reader: &ArchiveReader, failure| match failure {
             EngineError::Refused(what) => RestoreError::File(reader.damaged(what)),
             failure => failure.into(),

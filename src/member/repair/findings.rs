@@ -4,7 +4,6 @@ use raft::eraftpb::HardState;
 use urd_base::coverage::RarePath;
 use urd_base::ids::{Index, Revision, Term};
 use urd_engine::{EngineError, StoreSalvage};
-use urd_store::storage;
 use urd_store::{Stamp, Store};
 use urd_wal::disk::Disk;
 use urd_wal::{Offline, OpenError, salvage};
@@ -179,8 +178,7 @@ fn intact_tail(salvaged: &salvage::Salvage) -> Option<Tail> {
 
 /// Opens the store and verifies its pages. The inner error describes the damage.
 async fn examine_store<D: Disk>(disk: &D) -> Result<Result<Store, String>, Setback> {
-    // `u64::MAX`: assume enough free space to convert the files of an earlier release.
-    let engine = match storage::open(disk, u64::MAX).await {
+    let engine = match urd_engine::open(disk).await {
         Ok(engine) => engine,
         Err(EngineError::Damaged(damage)) => return Ok(Err(damage.to_string())),
         Err(failure) => return Err(failure.into()),

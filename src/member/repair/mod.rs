@@ -51,7 +51,6 @@ pub use self::restarts::{DamagedMember, RepairCause, RestartFacts, StartStage};
 pub(super) use self::serving::SnapshotOffers;
 use urd_base::ids::{Index, MemberId};
 use urd_store::Store;
-use urd_store::storage;
 
 use super::snapshots::ArrivedSnapshot;
 
@@ -314,9 +313,7 @@ impl<D: Disk> Repair<D> {
     async fn replace_store(&mut self, staged: urd_engine::StagedStore<D>) -> Result<(), Setback> {
         self.patch = None;
         staged.install().await?;
-        // Open it read-only. The vector takes warnings about the format of earlier releases, which
-        // are ignored.
-        let store = Store::open(storage::read(&self.files.store, &mut Vec::new()).await?);
+        let store = Store::open(urd_engine::read(&self.files.store).await?);
         self.findings.store = Ok(store.map_err(disk_setback)?.view().stamp());
         Ok(())
     }

@@ -103,10 +103,6 @@ impl World for TestWorld {
         self.writes.borrow_mut().push_back(write);
     }
 
-    fn prepare_checkpoint(&self, _: &View) -> impl Future<Output = ()> + 'static {
-        std::future::ready(())
-    }
-
     fn is_under_memory_pressure(&self, _: &View) -> bool {
         self.has_memory_pressure.get()
     }

@@ -13,10 +13,9 @@ use urd_member::{self as member, MemberFailure};
 use urd_proto::etcdserverpb::Member;
 use urd_runtime as runtime;
 use urd_start::admission::forcing;
-use urd_start::data_dir::{CHECKPOINT_FILE, free_bytes, log_end, log_owner};
+use urd_start::data_dir::{CHECKPOINT_FILE, log_end, log_owner};
 use urd_start::{PreparedMember, RunError, bootstrap};
 use urd_store::Store;
-use urd_store::storage;
 use urd_wal::{KnownEnd, Log, OpenError, Recovered};
 
 /// How often to try opening the log on a full disk. The kernel frees a killed process's files only
@@ -51,7 +50,7 @@ impl OpenedData {
         let disk = runtime::open_store_disk(engine_dir, cpus)
             .await
             .map_err(|source| RunError::EngineDir { directory: directory(), source })?;
-        let engine = storage::open(&disk, free_bytes(engine_dir))
+        let engine = urd_engine::open(&disk)
             .await
             .map_err(|source| RunError::OpenCheckpoint { directory: directory(), source })?;
         let has_checkpoint = engine.statistics().checkpoint > 0;

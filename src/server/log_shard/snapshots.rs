@@ -15,10 +15,10 @@ use protobuf::Message as _;
 use raft::eraftpb::Message;
 use tokio::sync::{Mutex, oneshot};
 use urd_base::ids::{Index, MemberId};
+use urd_base::io_scheduler;
 use urd_base::progress::{OperationKind, Operations};
-use urd_base::version::PREVIOUS_RELEASE;
-use urd_base::{io_scheduler, random};
 use urd_config::Config;
+use urd_engine::remove_received_files;
 use urd_member::raft::message::snapshot_message;
 use urd_member::repair::RepairCause;
 use urd_member::snapshots::ReceiveError;
@@ -30,7 +30,6 @@ use urd_shard::mesh::inbox::Inbox;
 use urd_start::repair::kept_files::save_if_in_doubt;
 use urd_start::repair::restart::Restarter;
 use urd_store::View;
-use urd_store::storage::{EngineError, SnapshotExport, remove_received_files};
 use urd_wal::disk::ReadDisk;
 
 use crate::tasks::hashes::conversion::snapshot::before_install;
@@ -58,8 +57,6 @@ pub struct SnapshotSender {
     pub disk: runtime::Disk,
     pub restarter: Arc<Restarter>,
     pub operations: Operations,
-    /// Makes transfers begin in the order in which raft has asked for them.
-    pub export_lock: Mutex<()>,
 }
 
 impl SnapshotReceiver {
@@ -200,18 +197,9 @@ impl SnapshotSender {
 
     /// Sends `view`. `header` is raft's encoded `MsgSnapshot`.
     async fn stream(&self, to: MemberId, header: Bytes, view: View) -> Result<(), SnapshotError> {
-        let Self { transport, disk, restarter, export_lock, .. } = self;
+        let Self { transport, disk, restarter, .. } = self;
         let tracker = self.operations.begin(OperationKind::SnapshotSend(to));
-        let file_number = random::unpredictable().map_err(source_error)?;
-        let exporting = export_lock.lock().await;
-        let export = SnapshotExport::for_version(disk, &view, PREVIOUS_RELEASE, file_number).await;
-        drop(exporting);
-        if let Err(EngineError::Damaged(damage)) = &export {
-            // As after any failed read of the store, the process restarts at once to repair its
-            // files.
-            restarter.restart_after_failed_read(damage);
-        }
-        let mut export = Some(export.map_err(source_error)?);
+        let mut export = Some(view.export().with_offer());
         // The export has all that the transfer needs, so do not hold the view for that long.
         drop(view);
         tracker.start(0);
@@ -228,11 +216,11 @@ impl SnapshotSender {
             let (source, chunk) = disk.compute(read_chunk).await;
             if let Ok(chunk) = &chunk {
                 tracker.count_chunk(chunk.as_deref());
-                let (done, total) = source.progress();
-                tracker.correct(done, total);
+                let total = source.bytes();
+                tracker.correct((source.progress() * total as f64).round() as u64, total);
             }
             export = Some(source);
-            chunk.map_err(|damage| {
+            chunk.map(|chunk| chunk.map(Bytes::from)).map_err(|damage| {
                 // Only this transfer has met the damage, so the member serves on. The scrubber
                 // stops it for the repair once the cluster can do without it.
                 restarter.record_damage(RepairCause::Damaged, &damage.to_string());

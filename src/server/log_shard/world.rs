@@ -2,7 +2,6 @@
 //! connections to peers.
 
 use std::cell::{Cell, RefCell};
-use std::path::PathBuf;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
@@ -36,7 +35,6 @@ use urd_shard::mesh::inbox::Inbox;
 use urd_shard::mesh::port::{Port, post_to_all};
 use urd_shard::tokens;
 use urd_start::admission::roster::Roster;
-use urd_start::data_dir::refuse_first_release;
 use urd_start::member_list;
 use urd_store::View;
 use urd_store::auth::TokenChange;
@@ -54,7 +52,6 @@ pub struct ServerWorld {
     pub ports: Rc<[Port]>,
     pub transport: Rc<PeerTransport>,
     pub roster: Rc<Roster>,
-    pub state_dir: PathBuf,
     pub snapshots: Rc<SnapshotSender>,
     /// Whether the initial corruption check has passed, or is skipped.
     pub has_passed_initial_check: Rc<Cell<bool>>,
@@ -154,21 +151,6 @@ impl World for ServerWorld {
                 ended: Instant::now(),
             })
         });
-    }
-
-    /// Raises the format in `identity.json` before a checkpoint is written that Urd's first release
-    /// cannot read.
-    fn prepare_checkpoint(&self, view: &View) -> impl Future<Output = ()> + 'static {
-        let needs_newer_release = !view.fits_first_release();
-        let state_dir = self.state_dir.clone();
-        let raise_format = move || refuse_first_release(&state_dir);
-        async move {
-            if needs_newer_release && let Err(error) = runtime::spawn_blocking(raise_format).await {
-                // Not fatal: Urd's first release refuses the newer checkpoint anyway, only with a
-                // less clear error.
-                tracing::warn!("{error}");
-            }
-        }
     }
 
     /// Also turns off the kernel's read-ahead under any memory pressure, even if prefetching is not

@@ -138,7 +138,7 @@ impl Carrier {
         let data_dir = steps::lock_data_dir(config, stop)?;
         takeover::finish_interrupted(config)?;
         // A new etcd would delete a log of Urd that it finds in its way.
-        let has_files_of_urd = data_dir.is_of_earlier_release()
+        let has_files_of_urd = data_dir.old_layout().is_some()
             || config.state_dir().exists()
             || has_log(&config.log_dir());
         let program = if contents::is_of_etcd(config, &data_dir) {

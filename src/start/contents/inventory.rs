@@ -3,14 +3,14 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use urd_base::files::if_present;
+use urd_base::files::{contains, if_present};
 use urd_config::{Config, MEMBER, engine_dir, log_dir};
 use urd_member::repair::marker::Marker;
 
 use crate::data_dir::found_log::FoundLog;
 use crate::data_dir::{
-    CHECKPOINT_FILE, DataDir, DataDirError, DataDirLayout, MEMBERS, etcd_paths, flat, has_log,
-    has_member, io_error, log_end, log_move, log_owner, names, nested,
+    CHECKPOINT_FILE, DataDir, DataDirError, MEMBERS, etcd_paths, has_log, has_member, io_error,
+    log_move, log_owner, names,
 };
 use crate::repair::known_members::KnownMembers;
 
@@ -24,13 +24,9 @@ const MISPLACED_RESTORE_PATHS: [&str; 2] = ["snap/snap", "wal/wal"];
 
 #[derive(Clone, Debug)]
 pub(super) struct Inventory {
-    pub(super) data_dir: PathBuf,
-    pub(super) layout: DataDirLayout,
     pub(super) identity: IdentityFile,
-    /// Data beside the member's, or in the places to which an earlier release's files will move.
+    /// Data beside the member's.
     pub(super) other_data: Option<PathBuf>,
-    /// A mount point among the files that have to move.
-    pub(super) mount_point: Option<PathBuf>,
     /// Only looked for without an identity.
     pub(super) remnant: Option<Remnant>,
     /// The directory that the flags name for the log.
@@ -73,29 +69,19 @@ pub(super) enum LogPlace {
 }
 
 impl Inventory {
-    pub(super) fn read(config: &Config, data_dir: &mut DataDir) -> Result<Self, DataDirError> {
-        let layout = data_dir.update_layout()?;
+    pub(super) fn read(config: &Config, data_dir: &DataDir) -> Result<Self, DataDirError> {
         let state = data_dir.state_dir();
         let store = engine_dir(&state);
         let known_members = KnownMembers::read(&state);
-        let identity = match layout {
-            // The file is a placeholder, and the real one was checked before the move.
-            DataDirLayout::Moving => IdentityFile::Sound,
-            _ => read_identity(data_dir, known_members.as_ref())?,
-        };
+        let identity = read_identity(data_dir, known_members.as_ref())?;
         let log = data_dir.find_log(config.wal_dir.as_deref());
         Ok(Self {
-            data_dir: config.data_dir.clone(),
-            layout,
-            other_data: find_other_data(config, layout)?,
-            mount_point: (layout == DataDirLayout::Nested)
-                .then(|| nested::find_mount_point(&config.data_dir))
-                .flatten(),
+            other_data: find_etcd_data_or_misplaced_restore(&config.data_dir),
             remnant: if identity == IdentityFile::Missing { find_remnant(config)? } else { None },
             identity,
             was_log_used_here: log_owner::was_used_with(&log.directory, &config.data_dir),
             log,
-            log_place: log_place(config, data_dir),
+            log_place: log_place(config),
             has_served: store.join(CHECKPOINT_FILE).exists() || state.join(MEMBERS).exists(),
             has_peers: known_members.is_some_and(|it| it.members().len() > 1),
             repair: [Marker::Replace, Marker::Check]
@@ -124,48 +110,20 @@ fn read_identity(
     })
 }
 
-fn log_place(config: &Config, data_dir: &DataDir) -> LogPlace {
-    let state = data_dir.state_dir();
-    let is_as_restored = if data_dir.is_of_earlier_release() {
-        log_owner::is_log_of_member(&state, &data_dir.log_dir(None))
-            && log_end::read(&state) == Ok(urd_wal::KnownEnd::default())
-    } else if log_move::is_in_state_dir(&state) {
-        return LogPlace::InStateDir;
+fn log_place(config: &Config) -> LogPlace {
+    if log_move::is_in_state_dir(&config.state_dir()) {
+        LogPlace::InStateDir
+    } else if log_move::must_move_to_wal_dir(&config.data_dir, &config.log_dir()) {
+        LogPlace::AsRestored
     } else {
-        log_move::must_move_to_wal_dir(&config.data_dir, &config.log_dir())
-    };
-    if is_as_restored { LogPlace::AsRestored } else { LogPlace::Final }
-}
-
-fn find_other_data(
-    config: &Config,
-    layout: DataDirLayout,
-) -> Result<Option<PathBuf>, DataDirError> {
-    let path = &config.data_dir;
-    let found = find_etcd_data_or_misplaced_restore(path);
-    let member_in = |state: PathBuf| Some(state).filter(|state| has_member(state));
-    Ok(match layout {
-        DataDirLayout::Current => found.or(etcd_paths::find_overwritten_placeholder(path)),
-        DataDirLayout::Nested => {
-            // Only later releases put a token file (`urd-TOKEN.wal`) beside a log.
-            let current_log = Some(log_dir(path, None))
-                .filter(|log| names(log).any(|name| urd_wal::is_owner_file(&name)));
-            found.or(member_in(config.state_dir())).or(current_log)
-        }
-        DataDirLayout::Flat | DataDirLayout::Moving => found
-            .or(member_in(config.state_dir()))
-            .or(member_in(nested::state_dir_of_0_2(path)))
-            .or(unknown_in_member(config)?.first().map(|name| path.join(MEMBER).join(name))),
-    })
+        LogPlace::Final
+    }
 }
 
 fn find_remnant(config: &Config) -> Result<Option<Remnant>, DataDirError> {
     let data_dir = &config.data_dir;
     let default_log = log_dir(data_dir, None);
-    // Release 0.1.0 kept its files directly in the data directory. An upgrade leaves a mount point
-    // there.
-    let flat_data =
-        flat::find_data(data_dir, config.wal_dir.as_deref()).filter(|_| !flat::was_moved(data_dir));
+    let old_data = urd_upgrade::find_old_data(data_dir, config.wal_dir.as_deref())?;
     let names = unknown_in_member(config)?;
     Ok(Some(if has_member(&config.state_dir()) {
         Remnant::Data(config.state_dir())
@@ -173,9 +131,7 @@ fn find_remnant(config: &Config) -> Result<Option<Remnant>, DataDirError> {
         Remnant::Data(default_log)
     } else if let Some(trace) = etcd_paths::find_trace_of_member(data_dir) {
         Remnant::Link(trace)
-    } else if fs::read_link(&default_log).is_ok_and(|target| target == Path::new("urd/wal")) {
-        Remnant::Link(default_log)
-    } else if let Some(directory) = flat_data {
+    } else if let Some(directory) = old_data {
         Remnant::Data(directory)
     } else if !names.is_empty() {
         Remnant::Unknown { directory: data_dir.join(MEMBER), names }
@@ -189,7 +145,7 @@ fn find_remnant(config: &Config) -> Result<Option<Remnant>, DataDirError> {
 
 /// Data of etcd in `member`, or a misplaced restore: `mv restored/member DATA/member` creates
 /// `member/member` if its target exists.
-fn find_etcd_data_or_misplaced_restore(data_dir: &Path) -> Option<PathBuf> {
+pub(super) fn find_etcd_data_or_misplaced_restore(data_dir: &Path) -> Option<PathBuf> {
     let member = data_dir.join(MEMBER);
     let mut misplaced =
         [MEMBER].into_iter().chain(MISPLACED_RESTORE_PATHS).map(|name| member.join(name));
@@ -199,12 +155,12 @@ fn find_etcd_data_or_misplaced_restore(data_dir: &Path) -> Option<PathBuf> {
 /// Names in `DATA/member` that neither Urd nor etcd uses, except hidden files, `lost+found` and the
 /// like, and a directory that contains `--wal-dir`. Includes `snap/snap` and `wal/wal`, which `mv`
 /// creates if a backup is moved onto an existing directory.
-fn unknown_in_member(config: &Config) -> Result<Vec<String>, DataDirError> {
+pub(super) fn unknown_in_member(config: &Config) -> Result<Vec<String>, DataDirError> {
     let member = config.data_dir.join(MEMBER);
     let mut found = names_without_system_files(&member)?;
     found.retain(|name| {
         !KNOWN_NAMES_IN_MEMBER.contains(&name.as_str())
-            && !flat::contains(&member.join(name), config.wal_dir.as_deref())
+            && !contains(&member.join(name), config.wal_dir.as_deref())
     });
     let misplaced = MISPLACED_RESTORE_PATHS.into_iter().filter(|name| member.join(name).exists());
     found.extend(misplaced.map(str::to_owned));

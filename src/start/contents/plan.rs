@@ -6,13 +6,12 @@ use urd_member::repair::marker::Marker;
 
 use super::inventory::{IdentityFile, Inventory, LogPlace, Remnant};
 use crate::data_dir::log_owner::Pairing;
-use crate::data_dir::{DataDirError, DataDirLayout, IDENTITY};
+use crate::data_dir::{DataDirError, IDENTITY};
 use crate::repair::known_members::KnownMembers;
 
 /// A change of the directory. Each can be repeated after a crash.
 #[derive(Debug, PartialEq)]
 pub(super) enum Step {
-    UpgradeLayout,
     RestoreIdentity(KnownMembers),
     MoveLogOutOfStateDir,
     SetAside(Vec<PathBuf>),
@@ -22,36 +21,23 @@ pub(super) enum Step {
 /// `None` if the directory is ready: it has one whole member, one that its peers will repair, or no
 /// part of any. `gets_data` says whether a first start takes its data from a cluster or an archive.
 pub(super) fn next_step(found: &Inventory, gets_data: bool) -> Result<Option<Step>, DataDirError> {
-    use DataDirLayout::{Current, Flat, Moving, Nested};
-    let state = &found.log.state_dir;
-    match (found.layout, &found.identity, found.other_data.clone(), found.log_place) {
-        (Flat | Moving, _, Some(other), _) => {
-            Err(DataDirError::BesideFlat { data_dir: found.data_dir.clone(), other })
+    check_identity(found)?;
+    match (&found.identity, found.other_data.clone(), found.log_place) {
+        (IdentityFile::Missing, _, _) => check_first_start(found, gets_data).map(|()| None),
+        (_, Some(other), _) => {
+            Err(DataDirError::BesideMember { state: found.log.state_dir.clone(), other })
         }
-        (_, IdentityFile::Damaged(what), _, _) => {
-            Err(DataDirError::Identity { path: state.join(IDENTITY), what: what.clone() })
-        }
-        (Current, IdentityFile::Missing, _, _) => {
-            check_first_start(found, gets_data).map(|()| None)
-        }
-        (Current | Nested, _, Some(other), _) => {
-            Err(DataDirError::BesideMember { state: state.clone(), other })
-        }
-        (Moving, _, None, _) => Ok(Some(Step::UpgradeLayout)),
-        (Flat | Nested, _, None, _) => {
-            check_layout_upgrade(found).map(|()| Some(Step::UpgradeLayout))
-        }
-        (Current, IdentityFile::Restorable(copy), None, _) => {
-            Ok(Some(Step::RestoreIdentity(copy.clone())))
-        }
-        (Current, IdentityFile::Sound, None, LogPlace::InStateDir) => {
-            Ok(Some(Step::MoveLogOutOfStateDir))
-        }
-        (Current, IdentityFile::Sound, None, LogPlace::AsRestored) => {
-            check_place_for_log(found).map(|()| None)
-        }
-        (Current, IdentityFile::Sound, None, LogPlace::Final) => step_for_log(found),
+        (IdentityFile::Restorable(copy), None, _) => Ok(Some(Step::RestoreIdentity(copy.clone()))),
+        (_, None, LogPlace::InStateDir) => Ok(Some(Step::MoveLogOutOfStateDir)),
+        (_, None, LogPlace::AsRestored) => check_place_for_log(found).map(|()| None),
+        (_, None, LogPlace::Final) => step_for_log(found),
     }
+}
+
+/// Fails if the identity is damaged, and has no copy.
+pub(super) fn check_identity(found: &Inventory) -> Result<(), DataDirError> {
+    let IdentityFile::Damaged(what) = &found.identity else { return Ok(()) };
+    Err(DataDirError::Identity { path: found.log.state_dir.join(IDENTITY), what: what.clone() })
 }
 
 /// The former log in `--wal-dir` may be set aside only if the member gets data. Otherwise a lost
@@ -82,13 +68,10 @@ fn check_place_for_log(found: &Inventory) -> Result<(), DataDirError> {
     Ok(())
 }
 
-/// An earlier release's files are checked before they move, so that it can still run after a refusal.
-fn check_layout_upgrade(found: &Inventory) -> Result<(), DataDirError> {
-    if let Some(path) = &found.mount_point {
-        return Err(DataDirError::MountPoint(path.clone()));
-    }
+/// Fails if the member's log is missing or another member's, and plans no remedy.
+pub(super) fn check_log(found: &Inventory) -> Result<(), DataDirError> {
     let has_failed_before_its_log = !found.has_served && !found.log.has_segments;
-    if found.log_place == LogPlace::AsRestored || has_failed_before_its_log {
+    if has_failed_before_its_log {
         return Ok(());
     }
     found.log.check()?;

@@ -52,11 +52,6 @@ impl Site {
         }
     }
 
-    fn move_back(&self, wal_dir: Option<&str>) {
-        let wal_dir = wal_dir.map(|name| self.path(name));
-        DataDir::open_existing(&self.path("data")).unwrap().move_back(wal_dir.as_deref()).unwrap();
-    }
-
     fn path(&self, name: &str) -> PathBuf {
         self.0.path().join(name.replace("SEGMENT", SEGMENT))
     }
@@ -195,25 +190,28 @@ fn a_flat_directory_is_moved_and_can_be_wiped() {
     assert_eq!(site.text("data/member/snap/urd/migrated"), "data/migrated");
     assert_eq!(
         names_without_system_files(&site.path("data")).unwrap(),
-        ["LOCK", "identity.json", "member"]
+        ["identity.json", "member"]
     );
-    site.move_back(None);
-    for name in ["data/tree/checkpoint", "data/wal/SEGMENT", "data/migrated"] {
-        assert_eq!(site.text(name), name);
-    }
-    assert_eq!(site.text("data/identity.json"), STORED);
-    // An earlier release has changed the identity's format.
-    fs::remove_file(site.path("data/identity.json")).unwrap();
-    site.add("data/identity.json");
-    assert!(!site.start(None).unwrap());
-    assert!(site.text("data/identity.json").contains(r#""format":4"#));
     site.wipe();
     assert_eq!(names_blocking_restore(&site.path("data")).unwrap(), [""; 0]);
     assert!(site.start(None).unwrap());
 }
 
 #[test]
-fn a_nested_directory_is_moved_and_can_go_back() {
+fn the_links_for_release_0_1_are_removed() {
+    // That release may have replaced its link `identity.json` by a file.
+    for identity in ["ln member/urd/identity.json data/identity.json", "add data/identity.json"] {
+        let site = Site::nested();
+        site.run(&format!("ln member/urd/tree data/tree; ln member/urd/wal data/wal; {identity}"));
+        assert!(!site.start(None).unwrap());
+        let left = names_without_system_files(&site.path("data")).unwrap();
+        assert_eq!(left, ["identity.json", "member"]);
+        assert!(site.text("data/identity.json").contains(r#""format":4"#));
+    }
+}
+
+#[test]
+fn a_nested_directory_is_moved() {
     let site = Site::nested();
     for _ in 0..2 {
         assert!(!site.start(None).unwrap());
@@ -224,12 +222,33 @@ fn a_nested_directory_is_moved_and_can_go_back() {
             site.text("data/member/snap/urd/tree/checkpoint"),
             "data/member/urd/tree/checkpoint"
         );
-        site.move_back(None);
-        assert_eq!(
-            names_without_system_files(&site.path("data/member/urd/wal")).unwrap(),
-            [SEGMENT]
-        );
-        assert_eq!(site.text("data/member/snap/db"), "data/member/urd/tree/checkpoint");
+    }
+}
+
+#[test]
+fn the_log_end_of_release_0_2_counts() {
+    let site = Site::nested();
+    let line = "urd-log-end 1 0000000000000001 00175200 972686cd\n";
+    fs::write(site.path("data/member/urd/log-end"), line).unwrap();
+    let end = urd_wal::LogPosition { segment: urd_wal::SegmentId(1), offset: 0x17_5200 };
+    let config = Config { data_dir: site.path("data"), ..Config::default() };
+    let mut data_dir = DataDir::open(&config.data_dir).unwrap();
+    assert_eq!(data_dir.known_log_end(), Ok(end.into()));
+    prepare(&config, &mut data_dir).unwrap();
+    assert_eq!(log_end::read(&config.state_dir()), Ok(end.into()));
+}
+
+#[test]
+fn a_member_that_release_0_2_has_restored_replaces_its_former_log() {
+    let site = Site::nested();
+    site.add("log/SEGMENT");
+    let owner = |token| format!("00000000000000{token}\n{}", site.path("data").display());
+    fs::write(site.path("data/member/urd/log-token"), "00000000000000aa").unwrap();
+    fs::write(site.path("data/member/urd/wal/.owner"), owner("aa")).unwrap();
+    fs::write(site.path("log/.owner"), owner("bb")).unwrap();
+    for _ in 0..2 {
+        assert!(!site.start(Some("log")).unwrap());
+        assert_eq!(site.text("log/SEGMENT"), "data/member/urd/wal/SEGMENT");
     }
 }
 
@@ -253,9 +272,6 @@ fn a_nested_directory_keeps_its_log_wherever_that_is() {
         for _ in 0..2 {
             assert!(!site.start(wal_dir).unwrap(), "{command}");
             assert_eq!(site.text(&format!("{log}/SEGMENT")), "data/member/urd/wal/SEGMENT");
-            site.move_back(wal_dir);
-            let old = wal_dir.unwrap_or("data/member/urd/wal");
-            assert_eq!(site.text(&format!("{old}/SEGMENT")), "data/member/urd/wal/SEGMENT");
         }
     }
 }
@@ -268,6 +284,9 @@ fn the_token_of_release_0_2_counts() {
     fs::write(site.path("log/.owner"), "00000000000000bb\n/data").unwrap();
     assert!(site.refusal(Some("log")).contains("log/.owner marks the log of another member"));
     assert!(site.path("data/member/urd").exists(), "a refusal moves nothing");
+    let reader = DataDir::open_read_only(&site.path("data")).unwrap();
+    assert!(reader.checked_log(Some(&site.path("log"))).is_err());
+    drop(reader);
     fs::write(site.path("log/.owner"), "00000000000000aa\n/data").unwrap();
     assert!(!site.start(Some("log")).unwrap());
     assert!(!site.start(Some("log")).unwrap());

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use thiserror::Error;
 use urd_base::version::NEWER;
 use urd_system::FileError;
+use urd_upgrade::UpgradeError;
 
 #[derive(Debug, Error)]
 pub enum DataDirError {
@@ -38,8 +39,8 @@ pub enum DataDirError {
     )]
     LogWithoutIdentity(PathBuf),
     #[error(
-        "{0} is only a link or a note, and the member's files are missing. A backup of release 0.2.0 needs member/urd, and a later one \
-         member/snap/urd. Put the whole backup in place, or move member/snap and member/wal away to begin without data"
+        "{0} is only a link or a note, and the member's files are missing. A backup needs member/snap/urd, or member/urd if \
+         the link leads there. Put the whole backup in place, or move member/snap and member/wal away to begin without data"
     )]
     OnlyLink(PathBuf),
     #[error(
@@ -88,18 +89,6 @@ pub enum DataDirError {
     )]
     IncompleteCopy { member: PathBuf, found: String },
     #[error(
-        "{at} has the data of two members: that of an earlier release of Urd ({at}/identity.json, \
-         {at}/tree and {at}/wal), and {}. Move away either these three or the data in {at}/member",
-        other.display(),
-        at = data_dir.display()
-    )]
-    BesideFlat { data_dir: PathBuf, other: PathBuf },
-    #[error(
-        "{0} is a mount point, so the member's files cannot move to member/snap and member/wal. Mount that disk outside of \
-         `member`, and put a symbolic link to it in this place. Nothing was changed"
-    )]
-    MountPoint(PathBuf),
-    #[error(
         "{} has the data of an Urd member, and {} has other data. To restore a backup, move \
          `member` away before you copy it in; to keep the member, move the other data away (in \
          member/snap and member/wal, only etcd's files: db, *.snap and 0*.wal). If a backup has \
@@ -108,8 +97,8 @@ pub enum DataDirError {
         other.display()
     )]
     BesideMember { state: PathBuf, other: PathBuf },
-    #[error("a server was interrupted while it moved the files in {0} to `member`: start it again")]
-    Moving(PathBuf),
+    #[error(transparent)]
+    Upgrade(UpgradeError),
     #[error(
         "the end of the log is lost: {lost}. A file of the log was removed, overwritten or replaced by an older copy, and \
          acknowledged writes are missing. Put the file back. Otherwise move the member's directories away, and restore a backup, \
@@ -124,6 +113,18 @@ pub enum DataDirError {
         listed(names)
     )]
     NotEmpty { directory: PathBuf, names: Vec<String> },
+}
+
+/// Refusals that a current directory can get too have the same texts and remedies.
+impl From<UpgradeError> for DataDirError {
+    fn from(error: UpgradeError) -> Self {
+        match error {
+            UpgradeError::Io { context, path, source } => io_error(context, &path, source),
+            UpgradeError::BesideMember { state, other } => Self::BesideMember { state, other },
+            UpgradeError::OtherLog { owner, state } => Self::OtherLog { owner, state },
+            other => Self::Upgrade(other),
+        }
+    }
 }
 
 /// The advice for a missing log. `default_log` is the default directory of the log, if that has

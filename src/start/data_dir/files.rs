@@ -1,10 +1,9 @@
 //! Lists, creates and replaces the files of a data directory.
 
 use std::fs;
-use std::os::unix::fs::{MetadataExt, symlink};
 use std::path::{Path, PathBuf};
 
-use urd_base::files::{if_present, sync_path, write_and_rename};
+use urd_base::files::{if_present, names, sync_path, write_and_rename};
 use urd_wal::disk::make_directory;
 
 use super::error::{DataDirError, io_error};
@@ -17,12 +16,6 @@ pub const MEMBERS: &str = "members";
 
 /// The subdirectory that keeps a directory's [leftovers](super::leftovers).
 pub const LEFTOVERS: &str = ".leftovers";
-
-/// The names of a directory's entries. Empty if the directory cannot be listed.
-pub fn names(directory: &Path) -> impl Iterator<Item = String> + use<> {
-    let listed = fs::read_dir(directory).into_iter().flatten().flatten();
-    listed.map(|entry| entry.file_name().to_string_lossy().into_owned())
-}
 
 /// Whether `name` belongs to a file of Urd's write-ahead log.
 pub fn is_of_log(name: &str) -> bool {
@@ -66,26 +59,11 @@ pub fn rename(from: &Path, to: &Path) -> Result<(), DataDirError> {
     [to, from].into_iter().filter_map(Path::parent).try_for_each(sync)
 }
 
-/// Makes `path` a symbolic link to `target`, atomically and durably. Replaces a file or a link.
-pub fn link(target: &Path, path: &Path) -> Result<(), DataDirError> {
-    let temporary = path.with_file_name(".link.new");
-    // A killed process may have left this name.
-    fs::remove_file(&temporary).ok();
-    symlink(target, &temporary).map_err(|source| io_error("create the link", path, source))?;
-    rename(&temporary, path)
-}
-
 /// Removes a directory or a link, if it exists.
 pub fn remove(path: &Path) -> Result<(), DataDirError> {
     if_present(fs::remove_dir_all(path))
         .map(drop)
         .map_err(|source| io_error("remove", path, source))
-}
-
-/// Whether both paths exist and lead to the same file or directory.
-pub fn is_same(path: &Path, other: &Path) -> bool {
-    let id = |path: &Path| fs::metadata(path).map(|found| (found.dev(), found.ino())).ok();
-    id(path).is_some() && id(path) == id(other)
 }
 
 /// Makes the names in a directory durable.

@@ -16,7 +16,8 @@ use urd_wal::{KnownEnd, LogPosition, LostEnd, SegmentId};
 use super::error::{DataDirError, io_error};
 
 pub(super) const LOG_END: &str = "log-end";
-const MAGIC: &str = "urd-log-end";
+/// Includes the format number.
+const MAGIC: &str = "urd-log-end 2";
 /// The value of [`Record::file_id`] after an orderly stop.
 const CLOSED_FILE_ID: u64 = 0;
 
@@ -26,18 +27,15 @@ struct Record {
     end: LogPosition,
     /// The [`file_id`] of `log-end` itself while a server runs, and [`CLOSED_FILE_ID`] afterwards.
     /// Any other id at startup means that the files were copied from a running member, so the log
-    /// may legitimately end earlier. `None` in format 1 (release 0.2.0).
-    file_id: Option<u64>,
+    /// may legitimately end earlier.
+    file_id: u64,
 }
 
 impl Record {
     /// The line has a fixed length and fits in one sector, so it can be overwritten in place.
     fn encode(self) -> String {
         let LogPosition { segment, offset } = self.end;
-        let line = match self.file_id {
-            Some(file_id) => format!("{MAGIC} 2 {segment} {offset:08x} {file_id:016x}"),
-            None => format!("{MAGIC} 1 {segment} {offset:08x}"),
-        };
+        let line = format!("{MAGIC} {segment} {offset:08x} {:016x}", self.file_id);
         format!("{line} {:08x}\n", crc32fast::hash(line.as_bytes()))
     }
 
@@ -46,12 +44,11 @@ impl Record {
         let text = str::from_utf8(bytes).ok()?;
         let mut fields = text.strip_prefix(MAGIC)?.split_whitespace();
         let mut next_hex_field = || u64::from_str_radix(fields.next()?, 16).ok();
-        let format = next_hex_field()?;
         let end = LogPosition {
             segment: SegmentId(next_hex_field()?),
             offset: next_hex_field()?.try_into().ok()?,
         };
-        let file_id = if format == 1 { None } else { Some(next_hex_field()?) };
+        let file_id = next_hex_field()?;
         let record = Self { end, file_id };
         (record.encode() == text).then_some(record)
     }
@@ -75,8 +72,7 @@ pub fn read(state_dir: &Path) -> Result<KnownEnd, String> {
     let reason = match fs::read(&path).map(|bytes| Record::decode(&bytes)) {
         Ok(Some(Record { end, file_id: recorded_id })) => {
             let actual_id = fs::metadata(&path).ok().as_ref().map(file_id);
-            let is_of_live_copy =
-                recorded_id.is_some_and(|id| id != CLOSED_FILE_ID && Some(id) != actual_id);
+            let is_of_live_copy = recorded_id != CLOSED_FILE_ID && Some(recorded_id) != actual_id;
             return Ok(KnownEnd { position: end, is_of_live_copy });
         }
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(KnownEnd::default()),
@@ -89,22 +85,8 @@ pub fn read(state_dir: &Path) -> Result<KnownEnd, String> {
 /// Whether this very file was in use when its server crashed, so that no copy has replaced it.
 pub(super) fn is_left_by_crash(state_dir: &Path) -> bool {
     let path = state_dir.join(LOG_END);
-    let recorded_id = fs::read(&path).ok().and_then(|bytes| Record::decode(&bytes)?.file_id);
+    let recorded_id = fs::read(&path).ok().and_then(|bytes| Some(Record::decode(&bytes)?.file_id));
     fs::metadata(&path).is_ok_and(|file| Some(file_id(&file)) == recorded_id)
-}
-
-/// Rewrites the file in format 1. That format cannot mark a copy of a running member, so such a
-/// copy gets position 0, which any log reaches.
-pub(super) fn write_for_0_2(state_dir: &Path) -> Result<(), DataDirError> {
-    let path = state_dir.join(LOG_END);
-    let known = read(state_dir).unwrap_or_default();
-    if known == KnownEnd::default() {
-        return Ok(());
-    }
-    let end = if known.is_of_live_copy { LogPosition::default() } else { known.position };
-    // Write in place, so that the file keeps its owner.
-    fs::write(&path, Record { end, file_id: None }.encode())
-        .map_err(|source| io_error("write", &path, source))
 }
 
 /// Durably removes the file. Call this before writing a new log, or the next startup would mistake
@@ -143,7 +125,7 @@ impl LogEndFile {
     }
 
     fn encode_line(&self, end: LogPosition) -> String {
-        Record { end, file_id: Some(self.recorded_id) }.encode()
+        Record { end, file_id: self.recorded_id }.encode()
     }
 
     /// Writes `end` to `log-end` without a sync: the page cache outlives a killed process. The log
@@ -176,7 +158,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let state_dir = directory.path();
         assert_eq!(read(state_dir), Ok(KnownEnd::default()));
-        let line = Record { end: END, file_id: Some(CLOSED_FILE_ID) }.encode();
+        let line = Record { end: END, file_id: CLOSED_FILE_ID }.encode();
         assert!(line.starts_with("urd-log-end 2 0000000000000003 00021000 0000000000000000 "));
         for damaged in [String::new(), line.replace("021000", "031000"), line.repeat(2)] {
             fs::write(state_dir.join(LOG_END), damaged).unwrap();
@@ -184,16 +166,6 @@ mod tests {
             LogEndFile::create(state_dir, END).unwrap();
             assert_eq!(read(state_dir), Ok(END.into()));
         }
-    }
-
-    #[test]
-    fn format_1_is_written_and_read() {
-        let directory = tempfile::tempdir().unwrap();
-        LogEndFile::create(directory.path(), END).unwrap();
-        write_for_0_2(directory.path()).unwrap();
-        let line = fs::read_to_string(directory.path().join(LOG_END)).unwrap();
-        assert!(line.starts_with("urd-log-end 1 0000000000000003 00021000 ") && line.len() == 49);
-        assert_eq!(read(directory.path()), Ok(END.into()));
     }
 
     #[test]

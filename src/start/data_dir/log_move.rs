@@ -4,23 +4,21 @@
 //! since the member may only seem to be gone, on a disk that is not mounted.
 
 use std::fs;
-use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use urd_base::files::{parent, sync_path};
+use urd_base::files::{is_same, names, parent, remove_or_rename_aside, sync_path};
 use urd_config::{log_dir, state_dir};
 
 use super::error::{DataDirError, io_error};
-use super::files::{create_private_dir, has_log, is_of_log, is_same, names, remove, rename, sync};
+use super::files::{create_private_dir, has_log, is_of_log, remove, rename, sync};
 use super::{log_end, log_owner};
 
 /// The name of a log that has been copied out of the state directory, until it is deleted.
 const COPIED_LOG_NAME: &str = "wal.copied";
 
-/// The place of a log within a state directory, before it moves to `member/wal`. Earlier releases
-/// keep it there. A restore or a conversion of etcd's data builds it there, so that one rename
-/// installs all files.
+/// The place of a log within a state directory, before it moves to `member/wal`. A restore or
+/// a conversion builds it there, so that one rename installs all files.
 pub(crate) fn inner_log_dir(state_dir: &Path) -> PathBuf {
     state_dir.join("wal")
 }
@@ -30,7 +28,7 @@ pub(crate) fn inner_log_dir(state_dir: &Path) -> PathBuf {
 /// that a crash never leaves segments without their owner.
 fn log_file_names(log: &Path) -> Vec<String> {
     let segments = names(log).filter(|name| is_of_log(name));
-    segments.chain(names(log).filter(|name| log_owner::is_log_token_file(name))).collect()
+    segments.chain(names(log).filter(|name| urd_wal::is_owner_file(name))).collect()
 }
 
 /// Moves the log files in `log`, if there are any, to its subdirectory `.replaced-TIME`.
@@ -78,7 +76,7 @@ pub(crate) fn is_in_state_dir(state_dir: &Path) -> bool {
         .any(|it| it.symlink_metadata().is_ok())
 }
 
-/// Moves a log from inside the state directory, where earlier releases and new members have it, to
+/// Moves a log from inside the state directory, where new and converted members have it, to
 /// `member/wal`. Does nothing if there is none. A later call completes an interrupted move.
 pub(crate) fn move_out_of_state_dir(
     data_dir: &Path,
@@ -92,29 +90,9 @@ pub(crate) fn move_out_of_state_dir(
     if inner_log.symlink_metadata().is_err() {
         return Ok(());
     }
-    // Release 0.2.0 links `member/wal` to `member/urd/wal`. That dangles once the upgrade has
-    // renamed `member/urd`.
+    // A link that dangles would be in the way.
     if default_log.is_symlink() && !default_log.exists() {
         remove(&default_log)?;
-    }
-    // The inner log is a link out of the state directory. Link its target from `member/wal`
-    // instead, unless that leads to the same place, or is the `--wal-dir` and so must not be
-    // replaced.
-    if let Ok(target) = fs::read_link(&inner_log)
-        && (target.is_absolute() || target.starts_with(".."))
-    {
-        // The upgrade has moved the link unchanged from `member/urd/wal`, which is one level deeper
-        // than `member/wal`.
-        let target = target.strip_prefix("..").unwrap_or(&target);
-        if !is_same(&default_log, &default_log.with_file_name(target))
-            && !is_wal_dir(&default_log, wal_dir)
-        {
-            remove_or_rename_aside(&default_log)?;
-            symlink(target, &default_log)
-                .map_err(|source| io_error("create the link", &default_log, source))?;
-            sync(parent(&default_log))?;
-        }
-        return remove(&inner_log);
     }
     // The current log is in `member/wal` if `--wal-dir` points there, and the inner log lacks the
     // member's token.
@@ -123,7 +101,7 @@ pub(crate) fn move_out_of_state_dir(
         && !log_owner::is_log_of_member(&state, &inner_log);
     if is_default_in_use || !has_log(&inner_log) {
         // The member has run with `--wal-dir`. The inner log is a leftover, or empty.
-        return remove_or_rename_aside(&inner_log);
+        return remove_or_rename_aside(&inner_log).map_err(|it| io_error("move", &inner_log, it));
     }
     // The rename fails if `member/wal` is a link, a mount point or not empty. It would break a link
     // within the state directory.
@@ -145,19 +123,6 @@ pub(crate) fn move_out_of_state_dir(
 /// Whether `--wal-dir` is given, and leads to `directory`.
 pub(crate) fn is_wal_dir(directory: &Path, wal_dir: Option<&Path>) -> bool {
     wal_dir.is_some_and(|wal_dir| is_same(wal_dir, directory))
-}
-
-/// Frees the name of a log's directory: removes it if it is empty, and otherwise renames it to
-/// `.wal.unused`. While that name is taken, `.next` is appended, since a log is never deleted.
-fn remove_or_rename_aside(log: &Path) -> Result<(), DataDirError> {
-    if log.symlink_metadata().is_err() || fs::remove_dir(log).is_ok() {
-        return Ok(());
-    }
-    let mut aside = log.with_file_name(".wal.unused");
-    while aside.symlink_metadata().is_ok() {
-        aside.as_mut_os_string().push(".next");
-    }
-    rename(log, &aside)
 }
 
 /// Whether the log in `member/wal` has to move to `wal_dir`, because the member was restored

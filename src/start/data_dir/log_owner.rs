@@ -12,38 +12,27 @@
 //!
 //! The file beside the log has the path of the data directory. Its suffix makes etcd see a log
 //! there: an etcd that finds none deletes the directory.
-//!
-//! Release 0.2.0 has the token in the contents of `log-token` and `.owner`. The first renewal
-//! renames these files, too.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use urd_base::files::sync_path;
+use urd_base::files::{names, sync_path};
 use urd_base::random;
 use urd_wal::{OWNER_PREFIX, OWNER_SUFFIX, is_owner_file};
 
 use super::error::{DataDirError, io_error};
-use super::files::{LEFTOVERS, has_log, names, sync};
+use super::files::{LEFTOVERS, has_log, sync};
 
 /// The state directory's file is `paired-TOKEN`, and `paired-OLD-NEW` while the log's file is
 /// renamed.
 const STATE_TOKEN_PREFIX: &str = "paired-";
-const STATE_TOKEN_FILE_OF_0_2: &str = "log-token";
-const LOG_TOKEN_FILE_OF_0_2: &str = ".owner";
-
-pub(crate) fn is_log_token_file(name: &str) -> bool {
-    is_owner_file(name) || name == LOG_TOKEN_FILE_OF_0_2
-}
 
 fn log_token_files(log: &Path) -> Vec<PathBuf> {
-    sorted_files(log, is_log_token_file)
+    sorted_files(log, is_owner_file)
 }
 
 fn state_token_files(state_dir: &Path) -> Vec<PathBuf> {
-    sorted_files(state_dir, |name| {
-        name.starts_with(STATE_TOKEN_PREFIX) || name == STATE_TOKEN_FILE_OF_0_2
-    })
+    sorted_files(state_dir, |name| name.starts_with(STATE_TOKEN_PREFIX))
 }
 
 fn sorted_files(directory: &Path, is_wanted: fn(&str) -> bool) -> Vec<PathBuf> {
@@ -57,13 +46,7 @@ fn sorted_files(directory: &Path, is_wanted: fn(&str) -> bool) -> Vec<PathBuf> {
 fn token_of(file: &Path) -> String {
     let name = file.file_name().unwrap_or_default().to_string_lossy();
     let log_token = name.strip_prefix(OWNER_PREFIX).and_then(|it| it.strip_suffix(OWNER_SUFFIX));
-    if let Some(token) = log_token.or(name.strip_prefix(STATE_TOKEN_PREFIX)) {
-        return token.to_owned();
-    }
-    // Release 0.2.0 has the token in the file's contents, not in its name.
-    let contents = fs::read(file).unwrap_or_default();
-    let hex_digits = contents.iter().take_while(|byte| byte.is_ascii_hexdigit());
-    hex_digits.take(16).copied().map(char::from).collect()
+    log_token.or(name.strip_prefix(STATE_TOKEN_PREFIX)).unwrap_or_default().to_owned()
 }
 
 /// The last line of a log's token file, which names the log's data directory: a line feed and the
@@ -112,25 +95,10 @@ fn rename_or_create(old: Option<PathBuf>, new: &Path) -> Result<(), DataDirError
     new.parent().map_or(Ok(()), sync)
 }
 
-/// Removes the tokens, for a release that does not know them.
-pub(super) fn unpair(state_dir: &Path, log: &Path) -> Result<(), DataDirError> {
-    // The log's file goes first: a log without a token fits any member, but a member without a
-    // token fits no log that has one.
-    for (directory, files) in
-        [(log, log_token_files(log)), (state_dir, state_token_files(state_dir))]
-    {
-        for file in files {
-            fs::remove_file(&file).map_err(|source| io_error("remove", &file, source))?;
-            sync(directory)?;
-        }
-    }
-    Ok(())
-}
-
 /// How the tokens of a state directory and of a log's directory relate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Pairing {
-    /// The member has had no log yet, or is of an earlier release.
+    /// The member has had no log yet, or its files are older than the tokens.
     NoTokens,
     /// The log is missing, or the operator has moved only its segments.
     OnlyMember,

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use thiserror::Error;
-use urd_store::{Damage, StoreFault, storage};
+use urd_store::{Damage, StoreFault};
 
 use crate::data_dir::{DataDirError, listed};
 
@@ -19,7 +19,7 @@ pub enum NewMemberError {
     )]
     NotEmpty { directory: PathBuf, names: Vec<String> },
     #[error(transparent)]
-    Checkpoint(#[from] storage::EngineError),
+    Checkpoint(#[from] urd_engine::EngineError),
     #[error(transparent)]
     Store(#[from] StoreFault),
     #[error("{}: write the log: {reason}", directory.display())]

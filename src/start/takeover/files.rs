@@ -25,8 +25,8 @@ use urd_config::{Config, MEMBER, engine_dir, log_dir, snap_dir, state_dir};
 use urd_formats::etcd::wal::message::Owner;
 
 use crate::data_dir::{
-    DataDirError, StoredIdentity, create_private_dir, etcd_paths, flat, has_log, io_error,
-    log_move, names, remove, rename, replace, sync,
+    DataDirError, StoredIdentity, create_private_dir, etcd_paths, has_log, io_error, log_move,
+    names, remove, rename, replace, sync,
 };
 use crate::new_member::{NewMember, NewMemberError, NewMemberTarget};
 
@@ -77,7 +77,7 @@ impl TakeOverPaths {
         self.member_dir.join(REVERTED_URD_DIR)
     }
 
-    /// Release 0.3.0 has left only the kept files.
+    /// Older directories have only the kept files to show it.
     pub(super) fn has_run_urd(&self) -> bool {
         self.member_dir.join(HAS_RUN_URD_FILE).exists() || self.reverted_urd_dir().exists()
     }
@@ -193,8 +193,8 @@ impl TakeOverPaths {
         etcd_paths::block_etcd(&self.data_dir)?;
         let default_log = self.default_log();
         // `member/wal` must not be renamed if it is a link, or if `--wal-dir` lies in it.
-        let must_stay_in_place =
-            default_log.is_symlink() || flat::contains(&default_log, self.wal_dir.as_deref());
+        let must_stay_in_place = default_log.is_symlink()
+            || urd_base::files::contains(&default_log, self.wal_dir.as_deref());
         if etcd_paths::has_log(&default_log) && !must_stay_in_place {
             // Renaming `member/wal` fails if it is a mount point. Ignore that: its files then move
             // to its subdirectory `.etcd`.
@@ -257,7 +257,7 @@ impl TakeOverPaths {
     /// necessary. Urd's log moves to Urd's other files, or else to a subdirectory.
     fn move_urd_log_aside(&self) -> Result<PathBuf, DataDirError> {
         let default_log = self.default_log();
-        // Remove `member/wal` if it is the link of release 0.2.0, which dangles now.
+        // Remove `member/wal` if it is a link that dangles now.
         if !default_log.exists() {
             remove(&default_log)?;
         }

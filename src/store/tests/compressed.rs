@@ -11,7 +11,6 @@ use super::{Feed, ok, put, range, txn_of};
 use crate::Store;
 use crate::command::{Batch, BatchBuilder, Command, DecodeError};
 use crate::dictionary::DICTIONARY;
-use crate::tree::TreeFormat;
 
 fn long_put(key: &str, value: Bytes) -> PutRequest {
     PutRequest { value, ..put(key, "") }
@@ -151,19 +150,16 @@ fn all_forms_read_and_hash_like_the_plain_value() {
     }
 }
 
-/// Releases that know only plain values refuse the format.
 #[test]
-fn a_checkpoint_with_compressed_values_has_another_format() {
+fn a_checkpoint_keeps_compressed_values() {
     let disk = MemoryDisk::new(512);
     let mut feed = Feed::new();
-    let mut formats = Vec::new();
     for (key, is_compressed) in [("a", false), ("b", true), ("c", false)] {
         let command = Command::Put(long_put(key, text(20_000)));
         let command = if is_compressed { compressed(&command) } else { command };
         ok(feed.apply(&command));
         let view = feed.view();
         let mut store = feed.reopen(&disk);
-        formats.push(TreeFormat::of(&view));
         assert_eq!(store.check(), []);
         let restored = store.publish();
         assert_eq!(
@@ -171,7 +167,5 @@ fn a_checkpoint_with_compressed_values_has_another_format() {
             view.range(&range("a", "z")).unwrap()
         );
         assert_eq!(restored.hash_kv(Revision(0)).unwrap(), view.hash_kv(Revision(0)).unwrap());
-        assert_eq!(TreeFormat::of(&restored), TreeFormat::of(&view));
     }
-    assert_eq!(formats, [TreeFormat::V1, TreeFormat::V3, TreeFormat::V3]);
 }

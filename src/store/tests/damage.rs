@@ -9,7 +9,7 @@ use urd_wal::disk::memory::MemoryDisk;
 
 use super::{Feed, delete, ok, open, put, range};
 use crate::command::{Batch, BatchBuilder, Command};
-use crate::{Checked, Store, View, keys, prefetch_leases, storage, watch};
+use crate::{Checked, Store, View, keys, prefetch_leases, watch};
 
 const PAGE_BYTES: usize = 4096;
 
@@ -63,7 +63,7 @@ fn a_flipped_bit_gives_the_right_result_or_damage() {
         for offset in (100..sound.bytes(&name).len()).step_by(PAGE_BYTES) {
             let disk = sound.copy();
             disk.corrupt(&name, offset, 4);
-            let Ok(engine) = block_on(storage::open(&disk, u64::MAX)) else { continue };
+            let Ok(engine) = block_on(urd_engine::open(&disk)) else { continue };
             let mut store = match Store::open(engine) {
                 Ok(store) => store,
                 Err(fault) => {

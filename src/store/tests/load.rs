@@ -133,7 +133,7 @@ fn the_tables_equal_those_of_a_restore_by_the_previous_release() {
         assert_eq!(built.check(), []);
         let built = built.view();
         assert!(built.snapshot().bytes_in_use() < value.len() as u64 / 2);
-        assert_eq!(built.may_have_compressed_values(), is_recorded);
+        assert_eq!(built.snapshot().get(keys::HAS_COMPRESSED_KEY).unwrap().is_some(), is_recorded);
     }
 }
 

@@ -19,8 +19,7 @@ use crate::migration::{
     StagedStep, StandbyFailover, Step, TakeOver,
 };
 use crate::record::LiveKeyValue;
-use crate::tree::TreeFormat;
-use crate::{CommandOutcome, CommandResponse, View, auth, validate};
+use crate::{CommandOutcome, View, auth, validate};
 
 const CLUSTER: u64 = 0xcdf8_181e_3277_30f3;
 
@@ -283,7 +282,6 @@ fn copied_values_can_be_compressed() {
     ok(copy.apply(&step(Step::Changes(changes(1, vec![change])))));
     let read = copy.view().range(&range("a", "")).unwrap().expect("it is there");
     assert_eq!(read.kvs[0].value, value);
-    assert_eq!(TreeFormat::of(&copy.store.publish()), TreeFormat::V3);
     let mut entry = BatchBuilder::default();
     entry.append_command(&step(Step::Changes(changes(2, vec![damaged]))));
     assert_eq!(Batch::decode(entry.finish()), Err(DecodeError::Value));
@@ -531,17 +529,6 @@ fn users_and_roles_are_replaced_as_a_whole() {
     assert_eq!(copy.store.auth_changes(), [auth::TokenChange::Logout { user: "ann".into() }]);
     assert!(copy.view().auth().user("ann").is_none());
     copy.finish();
-}
-
-#[test]
-fn the_first_release_does_not_open_a_checkpoint_of_a_migration() {
-    let mut copy = Feed::new();
-    copy.view();
-    assert_eq!(TreeFormat::of(&copy.store.publish()), TreeFormat::V1);
-    let mut copy = following_copy();
-    copy.view();
-    assert_eq!(TreeFormat::of(&copy.store.publish()), TreeFormat::V2);
-    assert_eq!(ok(copy.apply(&begin())), CommandResponse::Migration);
 }
 
 #[test]

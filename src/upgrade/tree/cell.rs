@@ -1,13 +1,12 @@
 //! The encoding of a page's cells: one record in a leaf, one child in a branch.
 //!
-//! A cell is read and written through the same type, which borrows the page. Keys and values too
+//! A cell is read through a type that borrows the page. Keys and values too
 //! long for a page leave an [`OverflowRef`] in the cell; a key also leaves its first bytes, which
 //! decide most comparisons without its overflow pages.
 
-use bytes::BufMut;
-use urd_base::numbers::{u32_at, u64_at};
+use urd_base::numbers::u64_at;
 
-use super::layout::{to_u16, u16_at};
+use super::layout::u16_at;
 use super::page_id::PageId;
 
 /// Bytes of a long key that are also in its cell. The whole key is in overflow pages.
@@ -30,25 +29,17 @@ const FLAGS_AT: usize = 0;
 pub(super) const KEY_LEN_AT: usize = 1;
 pub(super) const VALUE_LEN_AT: usize = 3;
 pub(super) const CHILD_AT: usize = 3;
-pub(super) const CHILD_LIVE_KEYS_AT: usize = 11;
 
 /// A reference to a run: consecutive overflow pages that hold one long key or value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct OverflowRef {
     /// The first of the overflow pages.
     pub(super) page: PageId,
-    /// Length of the key or value in the overflow pages, in bytes.
-    pub(super) len: u32,
 }
 
 impl OverflowRef {
     fn read(bytes: &[u8]) -> OverflowRef {
-        OverflowRef { page: PageId(u64_at(bytes, 0)), len: u32_at(bytes, 8) }
-    }
-
-    fn write(self, out: &mut impl BufMut) {
-        out.put_u64_le(self.page.0);
-        out.put_u32_le(self.len);
+        OverflowRef { page: PageId(u64_at(bytes, 0)) }
     }
 }
 
@@ -64,8 +55,6 @@ pub(super) enum CellKey<'a> {
 }
 
 impl<'a> CellKey<'a> {
-    pub(super) const EMPTY: CellKey<'static> = CellKey::Inline(&[]);
-
     #[inline]
     fn read(flags: u8, stored: &'a [u8]) -> CellKey<'a> {
         if flags & FLAG_KEY_OVERFLOWS == 0 {
@@ -73,14 +62,6 @@ impl<'a> CellKey<'a> {
         }
         let (prefix, overflow) = stored.split_at(stored.len() - OVERFLOW_REF_BYTES);
         CellKey::Overflow { prefix, overflow: OverflowRef::read(overflow) }
-    }
-
-    /// Bytes that the key takes in its cell, without its overflow pages.
-    pub(super) fn len(&self) -> usize {
-        match self {
-            CellKey::Inline(key) => key.len(),
-            CellKey::Overflow { prefix, .. } => prefix.len() + OVERFLOW_REF_BYTES,
-        }
     }
 
     /// The key's bytes that are in its cell: all of a short key, or the prefix of a long one.
@@ -97,20 +78,6 @@ impl<'a> CellKey<'a> {
             CellKey::Overflow { overflow, .. } => Some(*overflow),
         }
     }
-
-    fn overflow_flag(&self) -> u8 {
-        match self {
-            CellKey::Inline(_) => 0,
-            CellKey::Overflow { .. } => FLAG_KEY_OVERFLOWS,
-        }
-    }
-
-    fn write(&self, out: &mut impl BufMut) {
-        out.put_slice(self.inline_bytes());
-        if let Some(overflow) = self.overflow() {
-            overflow.write(out);
-        }
-    }
 }
 
 /// A value as a leaf cell stores it: inline, or as a reference to overflow pages.
@@ -121,14 +88,6 @@ pub(super) enum CellValue<'a> {
 }
 
 impl CellValue<'_> {
-    /// Bytes that the value takes in its cell, without its overflow pages.
-    fn len(&self) -> usize {
-        match self {
-            CellValue::Inline(value) => value.len(),
-            CellValue::Overflow(_) => OVERFLOW_REF_BYTES,
-        }
-    }
-
     pub(super) fn overflow(&self) -> Option<OverflowRef> {
         match self {
             CellValue::Inline(_) => None,
@@ -140,9 +99,6 @@ impl CellValue<'_> {
 /// One record in a leaf page: a key and its value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct LeafCell<'a> {
-    /// Whether the record is the newest version of a live user key. Branches store the sums of
-    /// these.
-    pub(super) is_live_key: bool,
     pub(super) key: CellKey<'a>,
     pub(super) value: CellValue<'a>,
 }
@@ -157,7 +113,6 @@ impl<'a> LeafCell<'a> {
         let (key, rest) = bytes[LEAF_CELL_HEADER_BYTES..].split_at(key_len);
         let value = &rest[..value_len];
         LeafCell {
-            is_live_key: flags & FLAG_LIVE_KEY != 0,
             key: CellKey::read(flags, key),
             value: if flags & FLAG_VALUE_OVERFLOWS == 0 {
                 CellValue::Inline(value)
@@ -165,48 +120,6 @@ impl<'a> LeafCell<'a> {
                 CellValue::Overflow(OverflowRef::read(value))
             },
         }
-    }
-
-    pub(super) fn len(&self) -> usize {
-        LEAF_CELL_HEADER_BYTES + self.key.len() + self.value.len()
-    }
-
-    /// `out` must have exactly the cell's length.
-    pub(super) fn write(&self, mut out: &mut [u8]) {
-        let live_flag = if self.is_live_key { FLAG_LIVE_KEY } else { 0 };
-        let value_flag = if self.value.overflow().is_some() { FLAG_VALUE_OVERFLOWS } else { 0 };
-        out.put_u8(live_flag | self.key.overflow_flag() | value_flag);
-        out.put_u16_le(to_u16(self.key.len()));
-        out.put_u16_le(to_u16(self.value.len()));
-        self.key.write(&mut out);
-        match self.value {
-            CellValue::Inline(bytes) => out.put_slice(bytes),
-            CellValue::Overflow(overflow) => overflow.write(&mut out),
-        }
-    }
-}
-
-/// One child of a branch. It covers the keys from `key` on, up to the next cell's key.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct BranchCell<'a> {
-    pub(super) key: CellKey<'a>,
-    pub(super) child: PageId,
-    /// Number of live user keys in the child's subtree.
-    pub(super) live_keys: u64,
-}
-
-impl BranchCell<'_> {
-    pub(super) fn len(&self) -> usize {
-        BRANCH_CELL_HEADER_BYTES + self.key.len()
-    }
-
-    /// `out` must have exactly the cell's length.
-    pub(super) fn write(&self, mut out: &mut [u8]) {
-        out.put_u8(self.key.overflow_flag());
-        out.put_u16_le(to_u16(self.key.len()));
-        out.put_u64_le(self.child.0);
-        out.put_u64_le(self.live_keys);
-        self.key.write(&mut out);
     }
 }
 

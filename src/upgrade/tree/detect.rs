@@ -4,7 +4,7 @@
 use urd_engine::{CHECKPOINT_FILE, EngineError};
 use urd_wal::disk::ReadDisk;
 
-use super::file::{MAGIC, META_PAGES, TreeFormat};
+use super::file::{MAGIC, META_PAGES, NEWEST_FORMAT};
 use super::layout::PAGE_BYTES;
 
 /// The last bytes of a file, in which the engine's trailer is.
@@ -25,7 +25,7 @@ pub async fn has_tree_format<D: ReadDisk>(disk: &D) -> Result<bool, EngineError>
     // A tree begins with two meta pages. Check both, since one may be empty or torn.
     let pages: Vec<&[u8]> = file_start.as_ref().chunks(PAGE_BYTES).collect();
     let is_tree_meta_page =
-        |page: &&[u8]| format_number(page).is_some_and(|it| it <= TreeFormat::NEWEST as u32);
+        |page: &&[u8]| format_number(page).is_some_and(|it| it <= NEWEST_FORMAT);
     let has_data_files = listed.iter().any(|file| urd_engine::is_data_file(&file.name));
     // A file that ends with the engine's trailer is a manifest, even if damage makes its format
     // number look like a tree's. Mistaking it for a tree would delete the data files that it lists.
@@ -35,8 +35,7 @@ pub async fn has_tree_format<D: ReadDisk>(disk: &D) -> Result<bool, EngineError>
     if has_data_files && urd_engine::has_trailer(file_end.as_ref()) {
         return Ok(false);
     }
-    let has_newer_format =
-        pages.first().and_then(|page| format_number(page)) > Some(TreeFormat::NEWEST as u32);
+    let has_newer_format = pages.first().and_then(|page| format_number(page)) > Some(NEWEST_FORMAT);
     // Without a tree's format number, a file that has no later one and no data files beside it
     // still counts as a tree.
     Ok(pages.iter().any(is_tree_meta_page) || !has_newer_format && !has_data_files)

@@ -2,15 +2,13 @@
 //!
 //! `FORMAT.md` specifies them; a test compares it with the constants here.
 
-use std::fmt;
-
 use urd_base::ids::{Index, Term};
 use urd_base::numbers::{u32_at, u64_at};
+use urd_store::Stamp;
 
 use super::damage::PageMismatch;
-use super::layout::{PAGE_BYTES, verify_trailer, write_trailer};
+use super::layout::{PAGE_BYTES, verify_trailer};
 use super::page_id::PageId;
-use crate::meta::Stamp;
 
 /// The first bytes of a meta page.
 pub(super) const MAGIC: [u8; 8] = *b"urd-tree";
@@ -32,42 +30,12 @@ pub(super) const META_FREE_AT: usize = 64;
 pub(super) const META_INDEX_AT: usize = 72;
 pub(super) const META_TERM_AT: usize = 80;
 
-/// The format of a checkpoint. A release refuses formats that it does not know. Pages have the same
-/// layout in all of them; the records differ.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-#[repr(u32)]
-pub(crate) enum TreeFormat {
-    /// The original format, which every release reads.
-    #[default]
-    V1 = 1,
-    /// The checkpoint format that adds users, roles and migration state. A release that knows only
-    /// `V1` must refuse such data.
-    V2 = 2,
-    /// The checkpoint format that extends `V2` with compressed values.
-    V3 = 3,
-}
-
-impl TreeFormat {
-    /// The newest format that this release reads.
-    pub(super) const NEWEST: Self = Self::V3;
-    const ALL: [Self; 3] = [Self::V1, Self::V2, Self::V3];
-
-    pub(super) fn from_number(number: u32) -> Option<Self> {
-        Self::ALL.into_iter().find(|format| *format as u32 == number)
-    }
-}
-
-impl fmt::Display for TreeFormat {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        (*self as u32).fmt(f)
-    }
-}
+/// Formats 1 to 3 have the same pages, and differ only in the records that they may contain.
+pub(super) const NEWEST_FORMAT: u32 = 3;
 
 /// The meta page of a checkpoint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct MetaPage {
-    /// The format that a release must understand to read the records.
-    pub(super) format: TreeFormat,
     /// Counts the file's checkpoints from 1.
     pub(super) checkpoint_number: u64,
     /// Counts the commits of the copy-on-write tree: earlier releases raised it each time they
@@ -90,13 +58,12 @@ pub(super) struct MetaPage {
 /// newer format may change all other fields.
 pub(super) fn newer_format(page_id: PageId, page: &[u8]) -> Option<u32> {
     let format = u32_at(page, META_FORMAT_AT);
-    if !page.starts_with(&MAGIC) || format <= TreeFormat::NEWEST as u32 {
+    if !page.starts_with(&MAGIC) || format <= NEWEST_FORMAT {
         return None;
     }
-    let is_only_damaged = TreeFormat::ALL.into_iter().any(|known_format| {
+    let is_only_damaged = (1..=NEWEST_FORMAT).any(|known_format| {
         let mut page = page.to_vec();
-        page[META_FORMAT_AT..META_PAGE_BYTES_AT]
-            .copy_from_slice(&(known_format as u32).to_le_bytes());
+        page[META_FORMAT_AT..META_PAGE_BYTES_AT].copy_from_slice(&known_format.to_le_bytes());
         verify_trailer(page_id, &page).is_ok()
     });
     (!is_only_damaged).then_some(format)
@@ -107,35 +74,6 @@ impl MetaPage {
         PageId(self.checkpoint_number % META_PAGES)
     }
 
-    /// The meta page's offset in the file.
-    pub(super) fn offset(&self) -> u64 {
-        self.page_id().0 * PAGE_BYTES as u64
-    }
-
-    pub(super) fn encode(&self) -> Vec<u8> {
-        let mut page = vec![0; PAGE_BYTES];
-        page[META_MAGIC_AT..META_FORMAT_AT].copy_from_slice(&MAGIC);
-        page[META_FORMAT_AT..META_PAGE_BYTES_AT]
-            .copy_from_slice(&(self.format as u32).to_le_bytes());
-        let page_bytes = u32::try_from(PAGE_BYTES).expect("invariant: a page is small");
-        page[META_PAGE_BYTES_AT..META_NUMBER_AT].copy_from_slice(&page_bytes.to_le_bytes());
-        for (at, number) in [
-            (META_NUMBER_AT, self.checkpoint_number),
-            (META_COMMIT_AT, self.commit_number),
-            (META_ROOT_AT, self.root.0),
-            (META_DEPTH_AT, self.depth),
-            (META_RECORDS_AT, self.records),
-            (META_END_AT, self.end_page.0),
-            (META_FREE_AT, self.free_bitmap.0),
-            (META_INDEX_AT, self.stamp.index.0),
-            (META_TERM_AT, self.stamp.term.0),
-        ] {
-            page[at..at + 8].copy_from_slice(&number.to_le_bytes());
-        }
-        write_trailer(self.page_id(), &mut page);
-        page
-    }
-
     /// Decodes and verifies the meta page that was read from `page_id`.
     pub(super) fn decode(page_id: PageId, page: &[u8]) -> Result<MetaPage, PageMismatch> {
         verify_trailer(page_id, page)?;
@@ -144,10 +82,10 @@ impl MetaPage {
             return Err(PageMismatch::new("a meta page", magic.escape_ascii()));
         }
         let format_number = u32_at(page, META_FORMAT_AT);
-        let Some(format) = TreeFormat::from_number(format_number) else {
-            let expected = format!("format {} to {}", TreeFormat::V1, TreeFormat::NEWEST);
+        if !(1..=NEWEST_FORMAT).contains(&format_number) {
+            let expected = format!("format 1 to {NEWEST_FORMAT}");
             return Err(PageMismatch::new(expected, format!("format {format_number}")));
-        };
+        }
         let page_bytes = u32_at(page, META_PAGE_BYTES_AT);
         if page_bytes as usize != PAGE_BYTES {
             let show = |bytes| format!("pages of {bytes} bytes");
@@ -155,7 +93,6 @@ impl MetaPage {
         }
         let number = |at| u64_at(page, at);
         let meta = MetaPage {
-            format,
             checkpoint_number: number(META_NUMBER_AT),
             commit_number: number(META_COMMIT_AT),
             root: PageId(number(META_ROOT_AT)),

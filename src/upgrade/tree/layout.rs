@@ -21,27 +21,21 @@ pub(super) const FIRST_PAGE: PageId = PageId(2);
 
 const _: () = assert!(PAGES_MAX as u128 * PAGE_BYTES as u128 == 1 << 40);
 
-/// Byte offsets of the fields in a page's trailer: the page id, zero padding, and the checksum.
+/// Byte offsets of the fields in a page's trailer: the page id and the checksum.
 pub(super) const TRAILER_PAGE_AT: usize = 0;
-pub(super) const TRAILER_ZERO_AT: usize = 8;
 pub(super) const TRAILER_CRC_AT: usize = 12;
 
-/// Writes the trailer, with `id` and a checksum, into the last bytes of `pages`: one page, or
-/// consecutive overflow pages.
-pub(super) fn write_trailer(id: PageId, pages: &mut [u8]) {
-    let trailer_offset = pages.len() - TRAILER_BYTES;
-    pages[trailer_offset..][TRAILER_PAGE_AT..TRAILER_ZERO_AT].copy_from_slice(&id.0.to_le_bytes());
-    pages[trailer_offset..][TRAILER_ZERO_AT..TRAILER_CRC_AT].fill(0);
-    let (covered, crc) = pages.split_at_mut(trailer_offset + TRAILER_CRC_AT);
-    crc.copy_from_slice(&crc32fast::hash(covered).to_le_bytes());
+/// The id in the trailer of `pages`: one page, or consecutive overflow pages.
+pub(super) fn trailer_page(pages: &[u8]) -> PageId {
+    PageId(u64_at(pages, pages.len() - TRAILER_BYTES + TRAILER_PAGE_AT))
 }
 
 pub(super) fn verify_trailer(id: PageId, pages: &[u8]) -> Result<(), PageMismatch> {
     let trailer_offset = pages.len() - TRAILER_BYTES;
     let (covered, crc) = pages.split_at(trailer_offset + TRAILER_CRC_AT);
     compare_checksums(crc32fast::hash(covered), u32_at(crc, 0))?;
-    let stored_id = u64_at(pages, trailer_offset + TRAILER_PAGE_AT);
-    if stored_id != id.0 {
+    let stored_id = trailer_page(pages);
+    if stored_id != id {
         return Err(PageMismatch::new(format!("page {id}"), format!("page {stored_id}")));
     }
     Ok(())
@@ -57,13 +51,4 @@ pub(super) fn compare_checksums(expected: u32, found: u32) -> Result<(), PageMis
 #[inline]
 pub(super) fn u16_at(bytes: &[u8], at: usize) -> usize {
     usize::from(u16::from_le_bytes([bytes[at], bytes[at + 1]]))
-}
-
-pub(super) fn set_u16_at(bytes: &mut [u8], at: usize, value: usize) {
-    bytes[at..at + 2].copy_from_slice(&to_u16(value).to_le_bytes());
-}
-
-/// An offset or a length within a page, as the page stores it.
-pub(super) fn to_u16(value: usize) -> u16 {
-    u16::try_from(value).expect("invariant: offsets and lengths lie within a page")
 }

@@ -1,23 +1,35 @@
 //! The pages of a file, mapped into memory for reading. It is the only file of the tree with
 //! `unsafe` code.
 
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io;
+use std::ops::Range;
 use std::path::Path;
 
 use bytes::Bytes;
 use memmap2::Mmap;
 use urd_base::numbers::{u32_at, u64_at};
+use urd_engine::EngineError;
+use urd_wal::disk::ReadDisk;
 
 use super::damage::{TreeDamage, ensure};
-use super::layout::{PAGE_BYTES, PAGES_MAX, verify_trailer};
-use super::overflow::{
-    OVERFLOW_COMMIT_AT, OVERFLOW_HEADER_BYTES, OVERFLOW_LEN_AT, overflow_page_count,
-};
+use super::layout::{PAGE_BYTES, PAGES_MAX, TRAILER_BYTES, trailer_page, verify_trailer};
 use super::page::{
     BODY_BYTES, COMMIT_AT, KIND_AT, KIND_BRANCH, KIND_LEAF, KIND_OVERFLOW, TreeNode,
 };
 use super::page_id::PageId;
+
+/// Size of the header of overflow pages, which `FORMAT.md` and error messages call a run: kind (1),
+/// zero (3), length (4), commit number (8).
+pub(super) const OVERFLOW_HEADER_BYTES: usize = 16;
+pub(super) const OVERFLOW_LEN_AT: usize = 4;
+pub(super) const OVERFLOW_COMMIT_AT: usize = 8;
+
+/// Number of overflow pages that a key or value of `len` bytes takes.
+fn overflow_page_count(len: usize) -> usize {
+    (OVERFLOW_HEADER_BYTES + len + TRAILER_BYTES).div_ceil(PAGE_BYTES)
+}
 
 /// The type of page that a reference expects: a tree node, or overflow pages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -34,22 +46,57 @@ pub(super) struct Map {
     /// The commit number of the opened checkpoint. A page with a higher one is invalid: a later,
     /// lost checkpoint has written it.
     commit_number_max: u64,
+    /// The position of each page of a stream. `None` for a file, where that is the page's id.
+    positions: Option<BTreeMap<PageId, u64>>,
+}
+
+#[allow(unsafe_code)]
+fn map_file(path: &Path) -> io::Result<Bytes> {
+    // SAFETY: the bytes must not change, and the file must not shrink. This process never writes to
+    // a tree's file once it is complete, and the data directory is locked. The bytes are read as
+    // `u8`, which has no invalid values.
+    Ok(Bytes::from_owner(unsafe { Mmap::map(&File::open(path)?) }?))
 }
 
 impl Map {
     /// Accepts pages of any commit, until [`Map::refusing_commits_after`] sets a limit.
-    #[allow(unsafe_code)]
-    pub(super) fn of_file(name: String, path: &Path) -> io::Result<Map> {
-        // SAFETY: the bytes must not change, and the file must not shrink. This process never
-        // writes to a tree's file once it is complete, and the data directory is locked. The bytes
-        // are read as `u8`, which has no invalid values.
-        let mapped = unsafe { Mmap::map(&File::open(path)?) }?;
-        Ok(Map { bytes: Bytes::from_owner(mapped), name, commit_number_max: u64::MAX })
+    pub(super) async fn of_file<D: ReadDisk>(disk: &D, name: &str) -> Result<Map, EngineError> {
+        let io_error = EngineError::of(disk, "map", name);
+        let bytes = if let Some(path) = disk.file_path(name) {
+            map_file(&path).map_err(io_error)?
+        } else {
+            // The disk is not a real file system, so read the whole file into memory.
+            let listed = disk.list().await.map_err(&io_error)?;
+            let len = listed.iter().find(|file| file.name == name).map_or(0, |file| file.bytes);
+            Bytes::copy_from_slice(disk.map(name, 0..len).map_err(io_error)?.as_ref())
+        };
+        Ok(Map { bytes, name: disk.path(name), commit_number_max: u64::MAX, positions: None })
     }
 
-    /// Like [`Map::of_file`], for a file that was read into memory.
-    pub(super) fn loaded(name: String, bytes: Vec<u8>) -> Map {
-        Map { bytes: bytes.into(), name, commit_number_max: u64::MAX }
+    pub(super) fn bytes(&self) -> &[u8] {
+        &self.bytes
+    }
+
+    /// The pages in the byte range `pages` of a stream. They are in the order of their keys, so
+    /// only their trailers tell their ids.
+    pub(super) fn of_stream(self, pages: Range<usize>) -> Map {
+        let map = Map { bytes: self.bytes.slice(pages), ..self };
+        let mut positions = BTreeMap::new();
+        let mut next = 0;
+        while next < map.end().0 {
+            let page_count = map.header(PageId(next)).page_count();
+            let end = next + page_count as u64;
+            if end <= map.end().0 {
+                positions.insert(trailer_page(map.pages(PageId(next), page_count)), next);
+            }
+            next = end;
+        }
+        Map { positions: Some(positions), ..map }
+    }
+
+    /// The number of pages before the page `id`. At least [`Map::end`] if there is no such page.
+    pub(super) fn position(&self, id: PageId) -> u64 {
+        self.positions.as_ref().map_or(id.0, |all| all.get(&id).copied().unwrap_or(u64::MAX))
     }
 
     pub(super) fn refusing_commits_after(self, commit_number_max: u64) -> Map {
@@ -86,7 +133,7 @@ impl Map {
     pub(super) fn verified_pages(&self, shape: Shape, id: PageId) -> Result<&[u8], TreeDamage> {
         let end = self.end();
         ensure!(
-            id < end,
+            self.position(id) < end.0,
             id,
             expected = format!("page {id} in the file"),
             found = format!("a file of {end} pages")
@@ -94,7 +141,7 @@ impl Map {
         let header = self.header(id);
         let page_count = header.page_count();
         ensure!(
-            id.0 + page_count as u64 <= end.0,
+            self.position(id) + page_count as u64 <= end.0,
             id,
             expected = format!("a run of {page_count} pages in the file"),
             found = format!("a file of {end} pages")
@@ -136,7 +183,7 @@ impl Map {
     }
 
     fn pages(&self, id: PageId, pages: usize) -> &[u8] {
-        &self.bytes[id.0 as usize * PAGE_BYTES..][..pages * PAGE_BYTES]
+        &self.bytes[self.position(id) as usize * PAGE_BYTES..][..pages * PAGE_BYTES]
     }
 }
 

@@ -10,9 +10,9 @@ use super::layout::{DEPTH_MAX, FIRST_PAGE, PAGE_BYTES};
 use super::map::Map;
 use super::page_id::PageId;
 
-/// An opened B+tree file, the checkpoint format of earlier releases. Call [`Tree::verify`] before
+/// An opened B+tree, from a file or a stream. Call [`Tree::verify`] before
 /// any record is read.
-pub(super) struct Tree {
+pub(crate) struct Tree {
     pub(super) map: Map,
     pub(super) meta: MetaPage,
 }
@@ -42,23 +42,12 @@ fn damage_error(map: &Map, page: u64, what: String) -> EngineError {
 
 /// Opens the newest checkpoint in the B+tree file `name`, if it has one. The file must not be
 /// written while the `Tree` exists.
-pub(super) async fn open<D: ReadDisk>(
+pub(crate) async fn open<D: ReadDisk>(
     disk: &D,
     name: &str,
     warnings: &mut Vec<String>,
 ) -> Result<Option<Tree>, EngineError> {
-    let io_error = EngineError::of(disk, "map", name);
-    let map = if let Some(path) = disk.file_path(name) {
-        Map::of_file(disk.path(name), &path).map_err(io_error)?
-    } else {
-        // The disk is not a real file system, so read the whole file into memory.
-        let listed = disk.list().await.map_err(&io_error)?;
-        let file_bytes = listed.iter().find(|file| file.name == name).map_or(0, |file| file.bytes);
-        Map::loaded(
-            disk.path(name),
-            disk.map(name, 0..file_bytes).map_err(io_error)?.as_ref().to_vec(),
-        )
-    };
+    let map = Map::of_file(disk, name).await?;
     let Some(meta) = newest_meta(&map, warnings)? else { return Ok(None) };
     check_meta(&meta, map.end()).map_err(|what| damage_error(&map, meta.page_id().0, what))?;
     Ok(Some(Tree { map: map.refusing_commits_after(meta.commit_number), meta }))

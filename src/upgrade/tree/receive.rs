@@ -1,92 +1,81 @@
-//! Receives the stream of a tree into a temporary file, and converts that file. Each chunk is
-//! verified before any of it is written (`assemble`).
+//! Collects the stream of a tree in a temporary file, and converts it from there.
 
 use urd_engine::{EngineError, StagedStore};
 use urd_wal::disk::{Disk, File};
 
-use super::assemble::Assembly;
-use super::build::Piece;
-use super::upgrade::{convert, open_just_written};
+use super::convert::{STEP_BYTES, convert};
+use super::layout::PAGE_BYTES;
+use super::map::Map;
+use super::stream::{self, CHUNK_NUMBER_BYTES};
 
-/// The file that holds the tree until it is converted. Opening the directory removes it.
+/// Opening the directory removes this file.
 const INCOMING_FILE: &str = "checkpoint.incoming";
-/// A member syncs after every write of received pages, so that no large flush delays writes to
-/// other files.
-const BYTES_PER_SYNC: usize = 0;
 
-/// Receives a snapshot of an earlier release. After an error its files are removed.
+/// After an error, its files are removed.
 pub(crate) struct Receiver<D: Disk> {
     disk: D,
     file: D::File,
-    assembly: Box<Assembly>,
+    chunks: u64,
+    written_bytes: usize,
+    /// The rest of the stream so far: the disk takes only whole pages.
+    unwritten: Vec<u8>,
 }
 
 impl<D: Disk> Receiver<D> {
     pub(crate) async fn begin(disk: D) -> Result<Self, EngineError> {
         urd_engine::remove(&disk, INCOMING_FILE).await?;
-        let file = disk.open_cached(INCOMING_FILE).await.map_err(EngineError::of(
-            &disk,
-            "create",
-            INCOMING_FILE,
-        ))?;
-        Ok(Self { disk, file, assembly: Box::default() })
+        let io_error = EngineError::of(&disk, "create", INCOMING_FILE);
+        let file = disk.open_cached(INCOMING_FILE).await.map_err(io_error)?;
+        Ok(Self { disk, file, chunks: 0, written_bytes: 0, unwritten: Vec::new() })
     }
 
     pub(crate) async fn write(mut self, chunk: &[u8]) -> Result<Self, EngineError> {
-        if let Err(failure) = self.write_pages(chunk).await {
-            self.discard().await;
+        if let Err(failure) = self.append(chunk).await {
+            urd_engine::remove(&self.disk, INCOMING_FILE).await.ok();
             return Err(failure);
         }
         Ok(self)
     }
 
-    /// Verifies the next chunk, and writes all pages that are now complete.
-    async fn write_pages(&mut self, chunk: &[u8]) -> Result<(), EngineError> {
-        let piece = self.assembly.add_chunk(chunk)?;
-        write_piece(&self.disk, &self.file, piece).await
+    async fn append(&mut self, chunk: &[u8]) -> Result<(), EngineError> {
+        let number: [u8; CHUNK_NUMBER_BYTES] = self.chunks.to_le_bytes();
+        let Some(data) = chunk.strip_prefix(&number) else {
+            return Err(EngineError::Refused(format!("chunk {} is missing", self.chunks)));
+        };
+        self.chunks += 1;
+        self.unwritten.extend_from_slice(data);
+        self.write_whole_pages().await
     }
 
-    /// Completes the tree's file with its meta page, and closes it. Fails if chunks are still
-    /// missing.
-    async fn close(self) -> Result<(), EngineError> {
-        for piece in self.assembly.finish()? {
-            write_piece(&self.disk, &self.file, piece).await?;
-        }
-        self.file.close().await.map_err(EngineError::of(&self.disk, "close", INCOMING_FILE))
+    async fn write_whole_pages(&mut self) -> Result<(), EngineError> {
+        let len = self.unwritten.len() / PAGE_BYTES * PAGE_BYTES;
+        let pages = (self.written_bytes as u64, self.unwritten.drain(..len).collect::<Vec<_>>());
+        let piece = (len > 0).then_some(pages).into_iter();
+        self.written_bytes += len;
+        // `usize::MAX`: the file is of no use after a crash, so it is never synced.
+        let written = self.file.write_pieces(piece, usize::MAX).await;
+        written.map_err(EngineError::of(&self.disk, "write", INCOMING_FILE))
     }
 
-    /// Converts the received tree into files of the engine, about `step_bytes` at a time. Fails if
-    /// it is incomplete or damaged.
-    pub(crate) async fn finish(self, step_bytes: u64) -> Result<StagedStore<D>, EngineError> {
+    /// Converts the tree into files of the engine. Fails if it is incomplete or damaged.
+    pub(crate) async fn finish(mut self) -> Result<StagedStore<D>, EngineError> {
         let disk = self.disk.clone();
+        let stream_bytes = self.written_bytes + self.unwritten.len();
+        self.unwritten.resize(PAGE_BYTES, 0);
         let conversion = async {
-            self.close().await?;
+            self.write_whole_pages().await?;
+            self.file.close().await.map_err(EngineError::of(&disk, "close", INCOMING_FILE))?;
+            let tree = stream::open(Map::of_file(&disk, INCOMING_FILE).await?, stream_bytes)
+                .map_err(|mismatch| EngineError::Refused(mismatch.to_string()))?;
             // `u64::MAX` as the free space skips the check of it.
-            convert(&disk, open_just_written(&disk, INCOMING_FILE).await?, u64::MAX, step_bytes)
-                .await
+            convert(&disk, tree, u64::MAX, STEP_BYTES).await
         };
         let converted = conversion.await;
-        // If this fails, the next startup removes the file.
         urd_engine::remove(&disk, INCOMING_FILE).await.ok();
-        // Invalid data came from the sender, so they must not be reported as damage of this
-        // member's files.
+        // The damage is in the archive, and not in the temporary file that the error names.
         converted.map_err(|failure| match failure {
             EngineError::Damaged(damage) => EngineError::Refused(damage.what),
             failure => failure,
         })
     }
-
-    pub(crate) async fn discard(self) {
-        // If this fails, the next startup removes the file.
-        urd_engine::remove(&self.disk, INCOMING_FILE).await.ok();
-    }
-}
-
-async fn write_piece<D: Disk>(disk: &D, file: &D::File, piece: Piece) -> Result<(), EngineError> {
-    let pieces = std::iter::once(piece).filter(|(_, bytes)| !bytes.is_empty());
-    file.write_pieces(pieces, BYTES_PER_SYNC).await.map_err(EngineError::of(
-        disk,
-        "write",
-        INCOMING_FILE,
-    ))
 }

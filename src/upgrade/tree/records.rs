@@ -1,39 +1,33 @@
-//! Converts between the records of the engine and those of the tree.
+//! Converts the records of the tree into those of the engine.
 //!
-//! A tree has the same [tables](crate::keys), and two more with the changes of users' keys. Numbers
+//! A tree has the same tables as the store, and two more with the changes of users' keys. Numbers
 //! are big-endian.
 //!
 //! - `rev` has the key `02`, main (8), sub (4). Its value is a kind followed by the user key. The
 //!   kind is `p` for a put, `t` for a deletion, or `v` and the value's length (varint) for a
 //!   compressed put.
 //! - `kv` has the key `F0`, user key, `00 00`, !main (8), !sub (4). Its value is `01` for a
-//!   deletion, and otherwise the [metadata](crate::record) up to the lease, followed by the value.
+//!   deletion, and otherwise the metadata up to the lease, followed by the value.
 //!
 //! In `kv`, each `00` of a user key is `00 FF`, and the newest version of each live key is
 //! *counted*. During a compaction, a superseded change may be in `kv` only.
 
-use prost::encoding::{decode_varint, encode_varint};
+use prost::encoding::decode_varint;
 use urd_base::ids::Revision;
-use urd_engine::{ChangeId, Checked, Damage, Engine, EngineError, EngineReader, TableCursor};
+use urd_engine::{ChangeId, Checked, Engine, EngineError};
+use urd_store::KeyRecord;
+use urd_store::raw::{
+    self, META_KEY, MIGRATION_KEY, NOT_COMPACTED, StoreMeta, is_valid_record,
+    unreadable_record_message,
+};
 
-use super::build::{Build, Piece};
-use super::file::TreeFormat;
 use super::open::Tree;
-use crate::check::{is_valid_record, unreadable_record_message};
-use crate::keys::{META_KEY, MIGRATION_KEY};
-use crate::meta::{NOT_COMPACTED, StoreMeta};
-use crate::mvcc::append;
-use crate::record::{KeyRecord, LiveKeyValue, LoadedKeyValue};
-use crate::value::{StoredValue, ValueForm};
-use crate::view::View;
 
 const REV_TABLE: u8 = 0x02;
 const KV_TABLE: u8 = 0xF0;
 const TOMBSTONE: &[u8] = &[1];
 /// Length of the main revision (8 bytes) and the sub revision (4 bytes) in a key of the B+tree.
 const ID_BYTES: usize = 12;
-/// The pages of a new tree are written once they have this size together.
-const PIECE_BYTES: usize = 1 << 20;
 
 fn id_bytes(id: ChangeId) -> impl Iterator<Item = u8> {
     id.revision.0.to_be_bytes().into_iter().chain(id.sub.to_be_bytes())
@@ -94,9 +88,7 @@ impl KeyVersion<'_> {
             Self::Deletion => None,
             Self::Compacted => return Ok(()),
         };
-        let (insertion_point, _) = engine.look_up_for_write(user_key)?;
-        append(engine, insertion_point, change_id, user_key, record, metadata_buffer);
-        Ok(())
+        raw::append_version(engine, change_id, user_key, record, metadata_buffer)
     }
 }
 
@@ -222,140 +214,6 @@ impl TreeConverter {
             let is_kept = change_id.revision >= self.interrupted_compaction;
             return Ok(if is_kept { KeyVersion::Deletion } else { KeyVersion::Compacted });
         }
-        match KeyRecord::read(change_id, value, StoredValue::stored) {
-            Some(record) if record.value.is_readable() => Ok(KeyVersion::Put(record)),
-            _ => Err(Unreadable),
-        }
-    }
-}
-
-impl TreeFormat {
-    /// The lowest format that can hold the data of `view`. Auth data, a migration or compressed
-    /// values raise it, so that releases without these features refuse the file instead of
-    /// misreading it.
-    pub(crate) fn of(view: &View) -> Self {
-        if view.may_have_compressed_values() {
-            Self::V3
-        } else if view.fits_first_release() {
-            Self::V1
-        } else {
-            Self::V2
-        }
-    }
-}
-
-/// Converts `view` to the B+tree of earlier releases. `write` gets pages with their file offset,
-/// the meta page last. The tree needs its records in key order: the tables before `REV_TABLE`, all
-/// changes by revision, the other tables, and then all versions by key (`KV_TABLE`).
-pub(super) fn build_tree<E: From<Box<Damage>>>(
-    view: &View,
-    write: impl FnMut(Piece) -> Result<(), E>,
-) -> Result<(), E> {
-    let reader = view.snapshot();
-    let mut writer = TreeWriter { build: Build::default(), write };
-    writer.add_table_records(reader.cursor_in(&[], vec![REV_TABLE])?)?;
-    let tombstones = writer.add_changes_by_revision(view)?;
-    writer.add_table_records(reader.cursor_at(&[REV_TABLE])?)?;
-    writer.add_versions_by_key(reader, tombstones)?;
-    writer.build.finish(view.stamp(), TreeFormat::of(view)).into_iter().try_for_each(writer.write)
-}
-
-/// Adds records to a new tree in key order, and passes its complete pages to `write`.
-struct TreeWriter<W> {
-    build: Build,
-    write: W,
-}
-
-/// Whether the tree counts a record: it does so only for the newest version of a live user key.
-#[derive(PartialEq)]
-enum CountsAsLiveKey {
-    Yes,
-    No,
-}
-
-impl<E: From<Box<Damage>>, W: FnMut(Piece) -> Result<(), E>> TreeWriter<W> {
-    fn add(
-        &mut self,
-        key: &[u8],
-        value: &[u8],
-        counts_as_live_key: CountsAsLiveKey,
-    ) -> Result<(), E> {
-        self.build.add(key, value, counts_as_live_key == CountsAsLiveKey::Yes);
-        if self.build.ready_bytes() < PIECE_BYTES {
-            return Ok(());
-        }
-        (self.write)(self.build.take_pages())
-    }
-
-    fn add_table_records(&mut self, mut records: TableCursor<'_>) -> Result<(), E> {
-        while let Some((key, value)) = records.try_next()? {
-            self.add(key, value, CountsAsLiveKey::No)?;
-        }
-        Ok(())
-    }
-
-    /// Adds the table `rev`. Returns the `kv` keys of the tombstones at the compacted revision,
-    /// which the tree needs, but which a compaction keeps only in the history and not in the index.
-    fn add_changes_by_revision(&mut self, view: &View) -> Result<Vec<Vec<u8>>, E> {
-        let mut record = Vec::new();
-        let mut tombstones = Vec::new();
-        let mut cursor = view.snapshot().changes(ChangeId::default())?;
-        while let Some(change) = cursor.try_next()? {
-            record.clear();
-            match LoadedKeyValue::of_change(&change).map(|live| live.record.value) {
-                None => record.push(b't'),
-                Some(value) if value.form() == ValueForm::Plain => record.push(b'p'),
-                Some(value) => {
-                    record.push(b'v');
-                    encode_varint(value.len() as u64, &mut record);
-                }
-            }
-            record.extend_from_slice(change.key);
-            let key: Vec<u8> = [REV_TABLE].into_iter().chain(id_bytes(change.id)).collect();
-            self.add(&key, &record, CountsAsLiveKey::No)?;
-            if !change.is_live && change.id.revision == view.finished_compaction() {
-                tombstones.push(kv_key(change.key, change.id));
-            }
-        }
-        Ok(tombstones)
-    }
-
-    /// Adds the table `kv` from the engine's index and the `tombstones` that it lacks.
-    fn add_versions_by_key(
-        &mut self,
-        reader: &EngineReader,
-        mut tombstones: Vec<Vec<u8>>,
-    ) -> Result<(), E> {
-        let mut record = Vec::new();
-        // Sort in descending order, so that popping merges the tombstones into the versions in key
-        // order.
-        tombstones.sort_unstable_by(|one, other| other.cmp(one));
-        let mut last_key = None;
-        let mut cursor = reader.versions(&[])?;
-        while let Some(entry) = cursor.try_next()? {
-            let key = kv_key(entry.key, entry.id);
-            while let Some(tombstone) = tombstones.pop_if(|tombstone_key| *tombstone_key < key) {
-                self.add(&tombstone, TOMBSTONE, CountsAsLiveKey::No)?;
-            }
-            let is_newest = last_key.replace(entry.key) != Some(entry.key);
-            let Some(live) = LiveKeyValue::of_entry(reader, entry) else {
-                self.add(&key, TOMBSTONE, CountsAsLiveKey::No)?;
-                continue;
-            };
-            // Read this key version from the history, not the index: the history's copy was
-            // verified when the changes were added.
-            let version = LoadedKeyValue::read_existing(reader, live.id)?.record;
-            version.encode_metadata(live.id, &mut record);
-            record.extend_from_slice(version.value.stored_bytes());
-            self.add(
-                &key,
-                &record,
-                if is_newest { CountsAsLiveKey::Yes } else { CountsAsLiveKey::No },
-            )?;
-        }
-        for key in tombstones.iter().rev() {
-            self.add(key, TOMBSTONE, CountsAsLiveKey::No)?;
-        }
-        Ok(())
+        raw::decode_put(change_id, value).map(KeyVersion::Put).ok_or(Unreadable)
     }
 }

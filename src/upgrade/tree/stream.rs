@@ -1,24 +1,19 @@
-//! The format of a snapshot in transfer: a header, pages in a fixed order, and an end.
-//!
-//! `FORMAT.md` specifies and explains it. `export` makes the stream, `assemble` reads it.
+//! The stream of a tree in an archive's base: a header, pages, and an end.
 
 use urd_base::ids::{Index, Term};
+use urd_base::limits::RECEIVED_NUMBER_MAX;
 use urd_base::numbers::{u32_at, u64_at};
 use urd_base::version::NEWER;
+use urd_store::Stamp;
 
-use super::cell::OverflowRef;
 use super::damage::PageMismatch;
-use super::file::TreeFormat;
-use super::layout::{PAGE_BYTES, compare_checksums};
-use super::map::Shape;
-use super::page::{PageKind, TreeNode};
+use super::file::{MetaPage, NEWEST_FORMAT};
+use super::layout::{DEPTH_MAX, PAGE_BYTES, compare_checksums};
+use super::map::Map;
+use super::open::Tree;
 use super::page_id::PageId;
-use crate::meta::Stamp;
 
-/// Size limit of one chunk of a snapshot stream. The receiver verifies and writes one chunk at a
-/// time.
-pub(super) const CHUNK_BYTES: usize = 512 << 10;
-/// Size of the sequence number with which each chunk of a snapshot stream begins.
+/// Size of the sequence number with which each chunk of a stream begins.
 pub(super) const CHUNK_NUMBER_BYTES: usize = 8;
 
 pub(super) const MAGIC: [u8; 8] = *b"urd-copy";
@@ -37,7 +32,6 @@ pub(super) const COMMIT_AT: usize = 24;
 pub(super) const ROOT_AT: usize = 32;
 pub(super) const DEPTH_AT: usize = 40;
 pub(super) const RECORDS_AT: usize = 48;
-pub(super) const PAGES_AT: usize = 56;
 pub(super) const INDEX_AT: usize = 64;
 pub(super) const TERM_AT: usize = 72;
 pub(super) const CRC_AT: usize = 80;
@@ -49,110 +43,60 @@ pub(super) const END_PAGES_AT: usize = 8;
 pub(super) const END_CRC_AT: usize = 16;
 pub(super) const END_BYTES: usize = 20;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Header {
-    /// The data format of the snapshot's records, which the receiving release must understand.
-    pub(super) format: TreeFormat,
-    /// Counts the commits of the sender's copy-on-write tree. No page may have a higher number.
-    pub(super) commit_number: u64,
-    /// The root's page id at the sender.
-    pub(super) root: PageId,
-    /// Pages from the root to a leaf, both included.
-    pub(super) depth: u64,
-    pub(super) records: u64,
-    /// Approximate number of pages in the snapshot, for progress reports.
-    pub(super) pages: u64,
-    pub(super) stamp: Stamp,
-}
-
-/// A reference to a tree node, or to the overflow pages of a long key or value.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Reference {
-    pub(super) shape: Shape,
-    pub(super) page: PageId,
-}
-
-impl Reference {
-    pub(super) fn node(page: PageId) -> Reference {
-        Reference { shape: Shape::Node, page }
+/// Opens the stream in the first `len` bytes of `map`, which lack the numbers of its chunks.
+pub(super) fn open(map: Map, len: usize) -> Result<Tree, PageMismatch> {
+    let bytes = map.bytes().get(..len).unwrap_or_default();
+    let Some(page_bytes) = bytes.len().checked_sub(HEADER_BYTES + END_BYTES) else {
+        return Err(PageMismatch::new("a whole stream", format!("{} bytes", bytes.len())));
+    };
+    let pages = HEADER_BYTES..HEADER_BYTES + page_bytes;
+    let page_count = (page_bytes / PAGE_BYTES) as u64;
+    let meta = decode_header(&bytes[..HEADER_BYTES], page_count)?;
+    let end = &bytes[pages.end..];
+    let is_complete = end[END_MAGIC_AT..END_PAGES_AT] == END_MAGIC
+        && u64_at(end, END_PAGES_AT) == page_count
+        && page_bytes.is_multiple_of(PAGE_BYTES);
+    if !is_complete {
+        return Err(PageMismatch::new("the end of the stream", "other bytes"));
     }
-
-    fn overflow(overflow: OverflowRef) -> Reference {
-        Reference { shape: Shape::Overflow, page: overflow.page }
-    }
+    compare_checksums(crc32fast::hash(&bytes[..pages.end + END_CRC_AT]), u32_at(end, END_CRC_AT))?;
+    Ok(Tree { map: map.of_stream(pages).refusing_commits_after(meta.commit_number), meta })
 }
 
-/// The children and overflow pages of a B+tree node, in the order in which they follow it in a
-/// snapshot stream.
-pub(super) fn references(node: &TreeNode) -> impl DoubleEndedIterator<Item = Reference> + '_ {
-    (0..node.cell_count()).flat_map(|index| {
-        let key_overflow = node.key(index).overflow().map(Reference::overflow);
-        let child_or_value_overflow = match node.kind() {
-            PageKind::Branch => Some(Reference::node(node.child(index))),
-            PageKind::Leaf => node.record(index).value.overflow().map(Reference::overflow),
-        };
-        key_overflow.into_iter().chain(child_or_value_overflow)
+/// Checks the two format numbers before the checksum, so that a newer format is not reported as
+/// damage.
+fn decode_header(bytes: &[u8], page_count: u64) -> Result<MetaPage, PageMismatch> {
+    let magic = &bytes[MAGIC_AT..FORMAT_AT];
+    if magic != MAGIC {
+        return Err(PageMismatch::new("the beginning of a tree", magic.escape_ascii()));
+    }
+    refuse_newer("a stream of format", FORMAT, u32_at(bytes, FORMAT_AT))?;
+    refuse_newer("pages of format", NEWEST_FORMAT, u32_at(bytes, PAGE_FORMAT_AT))?;
+    let page_bytes = u32_at(bytes, PAGE_BYTES_AT);
+    if page_bytes as usize != PAGE_BYTES {
+        return Err(PageMismatch::new(format!("bytes a page: {PAGE_BYTES}"), page_bytes));
+    }
+    compare_checksums(crc32fast::hash(&bytes[..CRC_AT]), u32_at(bytes, CRC_AT))?;
+    let [commit_number, root, depth, records, index, term] =
+        [COMMIT_AT, ROOT_AT, DEPTH_AT, RECORDS_AT, INDEX_AT, TERM_AT].map(|at| u64_at(bytes, at));
+    if !(1..=DEPTH_MAX as u64).contains(&depth) {
+        return Err(PageMismatch::new(format!("a depth of 1 to {DEPTH_MAX}"), depth));
+    }
+    let highest = commit_number.max(index).max(term);
+    if highest > RECEIVED_NUMBER_MAX {
+        return Err(PageMismatch::new(format!("numbers up to {RECEIVED_NUMBER_MAX}"), highest));
+    }
+    // A stream is no checkpoint of a file, and has no free pages.
+    Ok(MetaPage {
+        checkpoint_number: 0,
+        commit_number,
+        root: PageId(root),
+        depth,
+        records,
+        end_page: PageId(page_count),
+        free_bitmap: PageId(0),
+        stamp: Stamp { index: Index(index), term: Term(term) },
     })
-}
-
-impl Header {
-    pub(super) fn encode(&self) -> [u8; HEADER_BYTES] {
-        let mut bytes = [0; HEADER_BYTES];
-        bytes[MAGIC_AT..FORMAT_AT].copy_from_slice(&MAGIC);
-        let page_bytes = u32::try_from(PAGE_BYTES).expect("invariant: a page is small");
-        for (at, number) in
-            [(FORMAT_AT, FORMAT), (PAGE_FORMAT_AT, self.format as u32), (PAGE_BYTES_AT, page_bytes)]
-        {
-            bytes[at..at + 4].copy_from_slice(&number.to_le_bytes());
-        }
-        for (at, number) in [
-            (COMMIT_AT, self.commit_number),
-            (ROOT_AT, self.root.0),
-            (DEPTH_AT, self.depth),
-            (RECORDS_AT, self.records),
-            (PAGES_AT, self.pages),
-            (INDEX_AT, self.stamp.index.0),
-            (TERM_AT, self.stamp.term.0),
-        ] {
-            bytes[at..at + 8].copy_from_slice(&number.to_le_bytes());
-        }
-        let crc = crc32fast::hash(&bytes[..CRC_AT]);
-        bytes[CRC_AT..].copy_from_slice(&crc.to_le_bytes());
-        bytes
-    }
-
-    /// Decodes a snapshot stream's header. Checks the two format numbers before the checksum, so
-    /// that a newer format is not reported as damage.
-    pub(super) fn decode(bytes: &[u8; HEADER_BYTES]) -> Result<Header, PageMismatch> {
-        let magic = &bytes[MAGIC_AT..FORMAT_AT];
-        if magic != MAGIC {
-            return Err(PageMismatch::new("the beginning of a tree", magic.escape_ascii()));
-        }
-        let stream_format = u32_at(bytes, FORMAT_AT);
-        refuse_newer("a stream of format", FORMAT, stream_format)?;
-        if stream_format != FORMAT {
-            return Err(PageMismatch::new(format!("a stream of format {FORMAT}"), stream_format));
-        }
-        let format = u32_at(bytes, PAGE_FORMAT_AT);
-        refuse_newer("pages of format", TreeFormat::NEWEST as u32, format)?;
-        let page_bytes = u32_at(bytes, PAGE_BYTES_AT);
-        if page_bytes as usize != PAGE_BYTES {
-            return Err(PageMismatch::new(format!("bytes a page: {PAGE_BYTES}"), page_bytes));
-        }
-        compare_checksums(crc32fast::hash(&bytes[..CRC_AT]), u32_at(bytes, CRC_AT))?;
-        let format = TreeFormat::from_number(format)
-            .ok_or_else(|| PageMismatch::new("pages of format 1, 2 or 3", format))?;
-        let number = |at| u64_at(bytes, at);
-        Ok(Header {
-            format,
-            commit_number: number(COMMIT_AT),
-            root: PageId(number(ROOT_AT)),
-            depth: number(DEPTH_AT),
-            records: number(RECORDS_AT),
-            pages: number(PAGES_AT),
-            stamp: Stamp { index: Index(number(INDEX_AT)), term: Term(number(TERM_AT)) },
-        })
-    }
 }
 
 fn refuse_newer(label: &str, newest: u32, found: u32) -> Result<(), PageMismatch> {
@@ -160,13 +104,4 @@ fn refuse_newer(label: &str, newest: u32, found: u32) -> Result<(), PageMismatch
         return Ok(());
     }
     Err(PageMismatch::new(format!("{label} {newest}"), format!("{found}, {NEWER}")))
-}
-
-/// Encodes the trailer of a snapshot stream with `pages` pages, except for the final checksum,
-/// which also covers these bytes.
-pub(super) fn encode_trailer(pages: u64) -> [u8; END_CRC_AT] {
-    let mut bytes = [0; END_CRC_AT];
-    bytes[END_MAGIC_AT..END_PAGES_AT].copy_from_slice(&END_MAGIC);
-    bytes[END_PAGES_AT..].copy_from_slice(&pages.to_le_bytes());
-    bytes
 }

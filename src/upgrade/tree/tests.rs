@@ -1,39 +1,35 @@
-//! Compares the tables, examples and rules of `FORMAT.md` with the code.
+//! Compares the tables and examples of `FORMAT.md` with the code.
 
-use crate::meta::Stamp;
-use crate::tree::assemble::{Assembly, OVERFLOW_BYTES_MAX};
-use crate::tree::build::{Build, Piece};
+use futures_lite::future::block_on;
+use urd_wal::disk::memory::MemoryDisk;
+
 use crate::tree::cell::{
-    BRANCH_CELL_HEADER_BYTES, BranchCell, CHILD_AT, CHILD_LIVE_KEYS_AT, CellKey, CellValue,
-    FLAG_KEY_OVERFLOWS, FLAG_LIVE_KEY, FLAG_VALUE_OVERFLOWS, KEY_LEN_AT, KEY_PREFIX_BYTES,
-    LEAF_CELL_HEADER_BYTES, LeafCell, OVERFLOW_REF_BYTES, OverflowRef, VALUE_LEN_AT,
+    BRANCH_CELL_HEADER_BYTES, CHILD_AT, CellKey, CellValue, FLAG_KEY_OVERFLOWS, FLAG_LIVE_KEY,
+    FLAG_VALUE_OVERFLOWS, KEY_LEN_AT, KEY_PREFIX_BYTES, LEAF_CELL_HEADER_BYTES, OVERFLOW_REF_BYTES,
+    OverflowRef, VALUE_LEN_AT,
 };
-use crate::tree::export::Export;
 use crate::tree::file::{
     MAGIC, META_COMMIT_AT, META_DEPTH_AT, META_END_AT, META_FORMAT_AT, META_FREE_AT, META_INDEX_AT,
     META_MAGIC_AT, META_NUMBER_AT, META_PAGE_BYTES_AT, META_PAGES, META_RECORDS_AT, META_ROOT_AT,
-    META_TERM_AT, MetaPage, TreeFormat,
+    META_TERM_AT, NEWEST_FORMAT,
 };
-use crate::tree::layout::FIRST_PAGE;
 use crate::tree::layout::{
-    PAGE_BYTES, TRAILER_BYTES, TRAILER_CRC_AT, TRAILER_PAGE_AT, TRAILER_ZERO_AT, verify_trailer,
-    write_trailer,
+    FIRST_PAGE, PAGE_BYTES, TRAILER_BYTES, TRAILER_CRC_AT, TRAILER_PAGE_AT, verify_trailer,
 };
-use crate::tree::map::Map;
-use crate::tree::open::Tree;
-use crate::tree::overflow::{
-    OVERFLOW_COMMIT_AT, OVERFLOW_HEADER_BYTES, OVERFLOW_LEN_AT, write_overflow_pages,
-};
+use crate::tree::map::{OVERFLOW_COMMIT_AT, OVERFLOW_HEADER_BYTES, OVERFLOW_LEN_AT};
+use crate::tree::open::open;
 use crate::tree::page::{
-    BODY_BYTES, BRANCH_KEY_BYTES_MAX, CELL_BYTES_MAX, CELL_COUNT_AT, COMMIT_AT, COMMON_BYTES_MAX,
-    HEADER_BYTES, HEAP_START_AT, HOLES_AT, KIND_AT, KIND_BRANCH, KIND_LEAF, KIND_OVERFLOW,
-    LEAF_KEY_BYTES_MAX, LIVE_KEYS_AT, PREFIX_LEN_AT, PageKind, SLOT_BYTES, SLOT_HEAD_AT,
-    SLOT_OFFSET_AT, SPLIT_HINT_AT, TreeNode, USABLE_BYTES,
+    BODY_BYTES, CELL_BYTES_MAX, CELL_COUNT_AT, COMMIT_AT, COMMON_BYTES_MAX, HEADER_BYTES,
+    HEAP_START_AT, HOLES_AT, KIND_AT, KIND_BRANCH, KIND_LEAF, KIND_OVERFLOW, PREFIX_LEN_AT,
+    SLOT_BYTES, SLOT_HEAD_AT, SLOT_OFFSET_AT, TreeNode, USABLE_BYTES,
 };
 use crate::tree::page_id::PageId;
 use crate::tree::{stream, untrusted};
 
-const FORMAT: &str = include_str!("FORMAT.md");
+const FORMAT: &str = include_str!("../FORMAT.md");
+const SAMPLE: &[u8] = include_bytes!("../samples/long-keys.tree");
+/// The root of [`SAMPLE`], a branch.
+const ROOT: usize = 42;
 
 fn assert_documented(part: &str) {
     assert!(FORMAT.contains(part), "FORMAT.md should have:\n{part}");
@@ -58,8 +54,6 @@ fn sizes() {
         ("header", HEADER_BYTES),
         ("slots and cells", USABLE_BYTES),
         ("longest cell", CELL_BYTES_MAX),
-        ("longest key of a record in its cell", LEAF_KEY_BYTES_MAX),
-        ("longest separator in its cell", BRANCH_KEY_BYTES_MAX),
         ("prefix of a longer key in its cell", KEY_PREFIX_BYTES),
         ("longest common prefix used", COMMON_BYTES_MAX),
     ] {
@@ -77,9 +71,9 @@ fn fields_of_leaves_and_branches() {
             (CELL_COUNT_AT, "number of cells"),
             (HEAP_START_AT, "offset of the lowest cell or hole"),
             (HOLES_AT, "bytes in holes between cells"),
-            (LIVE_KEYS_AT, "counted records in the page, or beneath it"),
+            (HOLES_AT + 2, "counted records in the page, or beneath it"),
             (COMMIT_AT, "version that wrote the page"),
-            (SPLIT_HINT_AT, "where cells were inserted recently"),
+            (COMMIT_AT + 8, "where cells were inserted recently"),
         ],
         HEADER_BYTES,
     );
@@ -103,7 +97,7 @@ fn fields_of_cells() {
             (0, "flags"),
             (KEY_LEN_AT, "length of the key part"),
             (CHILD_AT, "child page"),
-            (CHILD_LIVE_KEYS_AT, "counted records beneath the child"),
+            (CHILD_AT + 8, "counted records beneath the child"),
         ],
         BRANCH_CELL_HEADER_BYTES,
     );
@@ -128,12 +122,12 @@ fn fields_of_the_file() {
     assert_fields(
         &[
             (TRAILER_PAGE_AT, "number of the page, of a run's first page"),
-            (TRAILER_ZERO_AT, "zero"),
+            (TRAILER_PAGE_AT + 8, "zero"),
             (TRAILER_CRC_AT, "CRC-32 (IEEE) of all bytes of the page, or run, before this field"),
         ],
         TRAILER_BYTES,
     );
-    assert_eq!((MAGIC, TreeFormat::NEWEST, META_PAGES), (*b"urd-tree", TreeFormat::V3, 2));
+    assert_eq!((MAGIC, NEWEST_FORMAT, META_PAGES), (*b"urd-tree", 3, 2));
     assert_fields(
         &[
             (META_MAGIC_AT, "`urd-tree`"),
@@ -167,7 +161,7 @@ fn fields_of_a_stream() {
             (stream::ROOT_AT, "root page"),
             (stream::DEPTH_AT, "pages from the root to a leaf"),
             (stream::RECORDS_AT, "records"),
-            (stream::PAGES_AT, "approximate number of pages that follow"),
+            (stream::RECORDS_AT + 8, "approximate number of pages that follow"),
             (stream::INDEX_AT, "raft index of the last entry applied"),
             (stream::TERM_AT, "its term"),
             (stream::CRC_AT, "CRC-32 (IEEE) of all bytes before"),
@@ -183,170 +177,74 @@ fn fields_of_a_stream() {
         ],
         stream::END_BYTES,
     );
-    assert_documented(&format!("chunks of up to {} bytes", stream::CHUNK_BYTES));
     assert_documented(&format!("number, from 0 on, in {} bytes", stream::CHUNK_NUMBER_BYTES));
-    assert_documented(&format!("up to {OVERFLOW_BYTES_MAX} bytes of data"));
 }
 
 #[test]
 fn a_page_is_valid_only_in_its_place() {
-    let mut page = vec![7; 2 * PAGE_BYTES];
-    write_trailer(PageId(300), &mut page);
-    assert_eq!(verify_trailer(PageId(300), &page), Ok(()));
-    assert_eq!(verify_trailer(PageId(301), &page).unwrap_err().found, "page 300");
+    let mut page = SAMPLE[ROOT * PAGE_BYTES..][..PAGE_BYTES].to_vec();
+    let id = PageId(ROOT as u64);
+    assert_eq!(verify_trailer(id, &page), Ok(()));
+    assert_eq!(verify_trailer(PageId(43), &page).unwrap_err().found, "page 42");
     for at in 0..page.len() {
         page[at] ^= 0x10;
-        assert!(verify_trailer(PageId(300), &page).is_err(), "a flipped bit at {at}");
+        assert!(verify_trailer(id, &page).is_err(), "a flipped bit at {at}");
         page[at] ^= 0x10;
     }
-}
-
-/// A branch whose children are the pages 5 and 6.
-fn branch_of_two() -> TreeNode {
-    let mut branch = TreeNode::new(PageKind::Branch, 9);
-    branch.push_child(&BranchCell { key: CellKey::EMPTY, child: PageId(5), live_keys: 10 });
-    branch.push_child(&BranchCell {
-        key: CellKey::Inline(b"kv/m"),
-        child: PageId(6),
-        live_keys: 7,
-    });
-    branch
-}
-
-#[test]
-fn a_separator_ends_within_its_page() {
-    let branch = branch_of_two();
-    let mut body = *branch.body();
-    assert!(untrusted::validate_node(FIRST_PAGE, &body).is_ok());
-    // The first cell is at the end of the page.
-    body[branch.cell_offset(0) + KEY_LEN_AT] = 1;
-    let damage = untrusted::validate_node(FIRST_PAGE, &body).err().expect("one byte too long");
-    assert_eq!(damage.expected, "a child within the page");
-}
-
-#[test]
-fn only_the_root_may_be_an_empty_leaf() {
-    let receive = |pages: &[(PageId, &TreeNode)]| {
-        let header = stream::Header {
-            format: TreeFormat::V1,
-            commit_number: 9,
-            root: pages[0].0,
-            depth: pages.len() as u64,
-            records: 0,
-            pages: 0,
-            stamp: Stamp::default(),
-        };
-        let mut chunk = vec![0; stream::CHUNK_NUMBER_BYTES];
-        chunk.extend(header.encode());
-        for (id, node) in pages {
-            node.write(*id, &mut chunk);
-        }
-        Assembly::default().add_chunk(&chunk)
-    };
-    let empty = TreeNode::new(PageKind::Leaf, 9);
-    receive(&[(PageId(5), &empty)]).unwrap();
-    let error = receive(&[(PageId(7), &branch_of_two()), (PageId(5), &empty)]).unwrap_err();
-    assert!(error.to_string().contains("page 5: expected 1 cells or more"), "{error}");
 }
 
 #[test]
 fn a_branch_without_cells_is_damage() {
-    let mut file = vec![0; FIRST_PAGE.0 as usize * PAGE_BYTES];
-    TreeNode::new(PageKind::Branch, 9).write(FIRST_PAGE, &mut file);
-    let map = Map::loaded("tree".to_owned(), file);
-    let meta = MetaPage {
-        format: TreeFormat::V1,
-        checkpoint_number: 1,
-        commit_number: 9,
-        root: FIRST_PAGE,
-        depth: 2,
-        records: 0,
-        end_page: map.end(),
-        free_bitmap: map.end(),
-        stamp: Stamp::default(),
-    };
-    let tree = Tree { map, meta };
+    let mut file = SAMPLE.to_vec();
+    let page = &mut file[ROOT * PAGE_BYTES..][..PAGE_BYTES];
+    page[CELL_COUNT_AT..][..2].fill(0);
+    page[HEAP_START_AT..][..2].copy_from_slice(&(BODY_BYTES as u16).to_le_bytes());
+    let (covered, checksum) = page.split_at_mut(BODY_BYTES + TRAILER_CRC_AT);
+    checksum.copy_from_slice(&crc32fast::hash(covered).to_le_bytes());
+    let disk = MemoryDisk::new(512);
+    disk.put("tree", file);
+    let tree = block_on(open(&disk, "tree", &mut Vec::new())).unwrap().unwrap();
     assert_eq!(tree.verify().unwrap_err().expected, "a branch with cells");
 }
 
-fn file_of(pieces: impl IntoIterator<Item = Piece>) -> Vec<u8> {
-    let mut file = Vec::new();
-    for (offset, bytes) in pieces {
-        let range = offset as usize..offset as usize + bytes.len();
-        file.resize(file.len().max(range.end), 0);
-        file[range].copy_from_slice(&bytes);
-    }
-    file
-}
-
-#[test]
-fn a_deep_tree_is_built_sent_and_received() {
-    // Separators that fill a branch soon, separators in overflow pages, and keys in overflow pages.
-    for (key_bytes, depth) in [(250, 4), (300, 3), (1100, 3)] {
-        let key = |number: usize| format!("{number:0key_bytes$}").into_bytes();
-        let value = |number: usize| vec![7; if number.is_multiple_of(50) { 5000 } else { 1700 }];
-        let records: Vec<_> = (0..1000).map(|number| (key(number), value(number))).collect();
-        let mut build = Build::default();
-        for (key, value) in &records {
-            build.add(key, value, value.len() < 5000);
+/// The page that the example `number` shows, by lines with an offset and hexadecimal bytes.
+fn example(number: usize) -> Box<TreeNode> {
+    let mut body = [0; BODY_BYTES];
+    for line in FORMAT.split("```\n").nth(2 * number + 1).unwrap().lines() {
+        let (offset, bytes) = line.trim().split_once("  ").unwrap();
+        for (at, byte) in (offset.parse::<usize>().unwrap()..).zip(bytes.split(' ')) {
+            body[at] = u8::from_str_radix(byte, 16).unwrap();
         }
-        let file = file_of(build.finish(Stamp::default(), TreeFormat::V2));
-        let map = Map::loaded("tree".to_owned(), file.clone());
-        let meta = MetaPage::decode(PageId(1), map.meta_page(PageId(1)).unwrap()).unwrap();
-        let tree = Tree { map, meta };
-        assert_eq!((tree.verify(), meta.depth), (Ok(()), depth), "keys of {key_bytes} bytes");
-        assert!(
-            tree.records_from(&[]).eq(records.iter().map(|(key, value)| (&key[..], &value[..])))
-        );
-
-        let mut export = Export::new(tree).in_chunks_of(3000);
-        let mut assembly = Assembly::default();
-        let mut pieces = Vec::new();
-        while let Some(chunk) = export.next_chunk().unwrap() {
-            pieces.push(assembly.add_chunk(&chunk).unwrap());
-        }
-        pieces.extend(assembly.finish().unwrap());
-        assert!(file_of(pieces) == file, "keys of {key_bytes} bytes");
     }
-}
-
-/// The parts of a page that are not zero, as offset and hexadecimal bytes.
-fn dump(bytes: &[u8], parts: &[(usize, usize)]) -> String {
-    let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!(" {byte:02x}")).collect::<String>();
-    parts.iter().map(|&(from, to)| format!("{from:>5} {}\n", hex(&bytes[from..to]))).collect()
+    untrusted::validate_node(FIRST_PAGE, &body).unwrap()
 }
 
 #[test]
 fn example_leaf() {
-    let mut leaf = TreeNode::new(PageKind::Leaf, 9);
-    let run = OverflowRef { page: PageId(77), len: 5000 };
-    let records = [
-        ("kv/a", true, CellValue::Inline(b"1")),
-        ("kv/bcdef", false, CellValue::Inline(b"22")),
-        ("kv/c", true, CellValue::Overflow(run)),
-    ];
-    for (key, is_live_key, value) in records {
-        let key = CellKey::Inline(key.as_bytes());
-        leaf.push_record(&LeafCell { is_live_key, key, value });
-    }
-    let start = leaf.heap_start();
-    let parts = [(0, 8), (8, 26), (26, 32), (32, 38), (38, 44), (start, start + 21)];
-    let parts = [&parts[..], &[(start + 21, start + 36), (start + 36, BODY_BYTES)]].concat();
-    assert_documented(&dump(leaf.body(), &parts));
+    let leaf = example(0);
+    let records = (0..leaf.cell_count()).map(|index| leaf.record(index));
+    assert!(records.map(|cell| (cell.key, cell.value)).eq([
+        (CellKey::Inline(b"kv/a"), CellValue::Inline(b"1")),
+        (CellKey::Inline(b"kv/bcdef"), CellValue::Inline(b"22")),
+        (CellKey::Inline(b"kv/c"), CellValue::Overflow(OverflowRef { page: PageId(77) })),
+    ]));
 }
 
 #[test]
 fn example_branch() {
-    let branch = branch_of_two();
-    let start = branch.heap_start();
-    let parts =
-        [(0, 8), (8, 26), (26, 32), (32, 38), (start, start + 23), (start + 23, BODY_BYTES)];
-    assert_documented(&dump(branch.body(), &parts));
+    let branch = example(1);
+    let children = (0..branch.cell_count()).map(|index| (branch.key(index), branch.child(index)));
+    assert!(
+        children.eq([(CellKey::Inline(b""), PageId(5)), (CellKey::Inline(b"kv/m"), PageId(6))])
+    );
 }
 
 #[test]
-fn example_run() {
-    let mut bytes = Vec::new();
-    write_overflow_pages(b"long", 9, FIRST_PAGE, &mut bytes);
-    assert_documented(&dump(&bytes, &[(0, 8), (8, 16), (16, 20)]));
+fn a_separator_ends_within_its_page() {
+    let branch = example(1);
+    let mut body = *branch.body();
+    // The first cell is at the end of the page.
+    body[branch.cell_offset(0) + KEY_LEN_AT] = 1;
+    let damage = untrusted::validate_node(FIRST_PAGE, &body).err().expect("one byte too long");
+    assert_eq!(damage.expected, "a child within the page");
 }

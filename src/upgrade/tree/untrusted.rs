@@ -1,10 +1,9 @@
 //! Checks that the bytes of a page can be read safely, if another process may have written them.
 //!
 //! All other code trusts a page's offsets and lengths; wrong ones would end the process. A checksum
-//! does not help against a sender that computes one. So pages of a stream pass [`validate_node`]
-//! first, and so do pages of a file that is searched for damage (`verify`).
+//! does not help against a forger who computes one. So each page passes [`validate_node`] first.
 //!
-//! This module checks each page alone. `assemble` checks how keys and pages fit together.
+//! This module checks each page alone. `verify` checks how the pages fit together.
 
 use super::cell::{
     BRANCH_CELL_HEADER_BYTES, FLAG_KEY_OVERFLOWS, FLAG_LIVE_KEY, FLAG_VALUE_OVERFLOWS, KEY_LEN_AT,

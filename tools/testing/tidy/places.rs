@@ -22,14 +22,8 @@ const FORBIDDEN_IN_THE_STATE_MACHINE: &[&str] = &[
 
 /// The files of the state machine that may name them. Checkpoints are written through the disk's
 /// seam, and mapped.
-pub const FILES_WITH_IO: &[&str] = &[
-    "src/engine/directory.rs",
-    "src/engine/map.rs",
-    "src/engine/transfer.rs",
-    "src/store/tree/downgrade.rs",
-    "src/store/tree/map.rs",
-    "src/store/tree/receive.rs",
-];
+pub const FILES_WITH_IO: &[&str] =
+    &["src/engine/directory.rs", "src/engine/map.rs", "src/engine/transfer.rs"];
 
 /// Files that may allow `unsafe` code, which the workspace denies, and why.
 pub const UNSAFE_FILES: &[&str] = &[
@@ -37,7 +31,7 @@ pub const UNSAFE_FILES: &[&str] = &[
     "src/engine/map.rs",                    // the mapped files of the store; prefetch instructions
     "src/start/repair/restart.rs",          // the handler of SIGBUS
     "wal/src/disk/ring.rs",                 // writes of the engine's files on a ring
-    "src/store/tree/map.rs",                // the mapped checkpoint of an earlier release
+    "src/upgrade/tree/map.rs",              // the mapped checkpoint of an earlier release
     "src/runtime/allocator.rs",             // an option of mimalloc that its crate does not offer
     "src/runtime/polled.rs",                // descriptors registered with tokio
     "src/runtime/ring/buffers.rs",          // memory that is shared with the kernel

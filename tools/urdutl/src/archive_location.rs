@@ -2,10 +2,10 @@
 
 use std::path::{Path, PathBuf};
 
+use urd_engine::EngineError;
 use urd_formats::archive::catalogue::NotArchived;
 use urd_formats::archive::restore::RestoreError;
 use urd_formats::archive::{ArchiveFileError, ArchiveSource};
-use urd_store::storage;
 
 use crate::failure::{Failure, complain};
 
@@ -52,7 +52,7 @@ impl From<RestoreError> for Failure {
         match error {
             RestoreError::File(ArchiveFileError::Damaged { .. })
             | RestoreError::NotArchived(NotArchived::Incomplete { .. })
-            | RestoreError::Storage(storage::EngineError::Refused(_)) => Failure::damaged(error),
+            | RestoreError::Storage(EngineError::Refused(_)) => Failure::damaged(error),
             RestoreError::Store(fault) => fault.into(),
             RestoreError::Storage(error) => error.into(),
             other => Failure::unusable(other),

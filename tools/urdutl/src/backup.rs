@@ -11,7 +11,7 @@ use urd_formats::etcd::bolt::read::Database;
 use urd_formats::etcd::{EtcdFileError, export};
 use urd_start::data_dir::is_etcd_database;
 use urd_store::Store;
-use urd_store::storage::{self, CheckpointFile};
+use urd_upgrade::CheckpointFile;
 use urd_wal::disk::read_only::ReadOnlyDisk;
 
 use crate::failure::{Failure, complain};
@@ -58,7 +58,7 @@ pub(crate) fn open(file: &Path, missing_log: MissingLog) -> Result<Database, Fai
             // Otherwise it only lists other files.
             let name = file.file_name().and_then(|name| name.to_str()).unwrap_or_default();
             let disk = ReadOnlyDisk::new(directory);
-            match block_on(storage::read_checkpoint_file(&disk, name))? {
+            match block_on(urd_upgrade::read_checkpoint_file(&disk, name))? {
                 CheckpointFile::Whole(engine) => accept_without_log(
                     file,
                     Store::open(*engine)?,

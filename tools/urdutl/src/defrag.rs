@@ -6,7 +6,6 @@ use urd_config::MEMBER;
 use urd_formats::etcd::bolt::read::Database;
 use urd_start::data_dir::DataDir;
 use urd_store::Store;
-use urd_store::storage;
 
 use crate::failure::{Failure, complain};
 use crate::member::OfflineMember;
@@ -38,8 +37,9 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
         return Ok(());
     }
     member.change_store(async |disk| {
-        // `u64::MAX` is the free space to assume if an earlier release's data must be converted.
-        let mut store = Store::open(storage::open(disk, u64::MAX).await?)?;
+        // `u64::MAX` as the free space skips the check of it.
+        urd_upgrade::convert_store(disk, u64::MAX).await?;
+        let mut store = Store::open(urd_engine::open(disk).await?)?;
         store.set_defragmenting(true);
         Ok(store.run_all_jobs(disk).await?)
     })

@@ -6,9 +6,9 @@ use std::process::ExitCode;
 
 use urd_base::error::Rejected;
 use urd_cli::command_line::is_invoked_as;
+use urd_engine::EngineError;
 use urd_member::raft::Fatal;
 use urd_start::data_dir::DataDirError;
-use urd_store::storage;
 use urd_store::{Damage, StoreFault};
 use urd_wal::ReadError;
 
@@ -92,10 +92,10 @@ impl From<DataDirError> for Failure {
     }
 }
 
-impl From<storage::EngineError> for Failure {
-    fn from(error: storage::EngineError) -> Failure {
+impl From<EngineError> for Failure {
+    fn from(error: EngineError) -> Failure {
         match error {
-            storage::EngineError::Damaged(_) => Failure::damaged(error),
+            EngineError::Damaged(_) => Failure::damaged(error),
             _ => Failure::unusable(error),
         }
     }

@@ -6,7 +6,7 @@
 //! exit codes, [`show`] prints requests, [`output`] prints documents. Commands that create a
 //! directory get its flags from [`target`].
 //!
-//! Only `defrag`, `downgrade` and `revert` change existing data. A directory is locked against a
+//! Only `defrag` and `revert` change existing data. A directory is locked against a
 //! server while a command runs. A server ends when it reads a damaged page. This program must not,
 //! so it verifies all pages of a checkpoint before it reads one.
 
@@ -56,7 +56,7 @@ const LOCK_RETRY: Duration = Duration::from_millis(50);
 
 /// Inspects the data directory of a stopped Urd member, and restores backups.
 ///
-/// Only defrag, downgrade and revert change existing data. Exit codes: 0, success; 1, data is
+/// Only defrag and revert change existing data. Exit codes: 0, success; 1, data is
 /// damaged; 2, the command line is wrong, or the directory cannot be read (it is missing, or a
 /// server uses it). Under the name etcdutl they are those of etcdutl.
 #[derive(Debug, Parser)]

@@ -13,7 +13,6 @@ use urd_start::admission::disk_file;
 use urd_start::bootstrap;
 use urd_start::data_dir::{DataDir, StoredIdentity, log_end};
 use urd_store::Store;
-use urd_store::storage;
 use urd_wal::disk::plain::PlainDisk;
 use urd_wal::disk::read_only::ReadOnlyDisk;
 use urd_wal::{Offline, OpenError};
@@ -68,10 +67,6 @@ impl OfflineMember {
         }
     }
 
-    pub(crate) fn move_to_earlier_layout(mut self) -> Result<(), Failure> {
-        Ok(self.data_dir.move_back(self.wal_dir.as_deref())?)
-    }
-
     /// The ids of the member and its cluster, from `identity.json`. `None` if that file does not
     /// exist.
     pub(crate) fn identity(&self) -> Result<Option<StoredIdentity>, Failure> {
@@ -82,7 +77,8 @@ impl OfflineMember {
     /// release is converted in memory.
     pub(crate) fn unverified_checkpoint(&self) -> Result<Engine, Failure> {
         let mut warnings = Vec::new();
-        let engine = block_on(storage::read(&ReadOnlyDisk::new(&self.engine_dir), &mut warnings));
+        let engine =
+            block_on(urd_upgrade::read_store(&ReadOnlyDisk::new(&self.engine_dir), &mut warnings));
         for warning in &warnings {
             warn(warning);
         }
@@ -115,7 +111,7 @@ impl OfflineMember {
     /// position that the file `log-end` records as durable.
     pub(crate) fn open_log(&self) -> Result<OfflineLog, Failure> {
         let disk = self.data_dir.checked_log(self.wal_dir.as_deref())?;
-        let known_end = log_end::read(&self.state_dir).inspect_err(|warning| warn(warning));
+        let known_end = self.data_dir.known_log_end().inspect_err(|warning| warn(warning));
         let log = match block_on(Offline::open_reaching(disk, known_end.unwrap_or_default())) {
             Err(OpenError::LostEnd(lost)) => {
                 return Err(log_end::lost(&self.state_dir, lost).into());

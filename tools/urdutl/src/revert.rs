@@ -33,7 +33,7 @@ pub(crate) fn run(args: &Args, out: &mut impl Write) -> Result<(), Failure> {
     let wal_dir = args.directories.wal_dir.as_deref();
     let data_dir = DataDir::open_existing(path)?;
     let shown_dir = path.display();
-    if data_dir.is_of_earlier_release() {
+    if data_dir.old_layout().is_some() {
         let text = format!("{shown_dir} is from an earlier release: start this release on it once");
         return Err(Failure::Unusable(text));
     }

@@ -25,7 +25,6 @@ impl Choices {
 
 /// `None` after the last inventory. The flag is `gets_data`.
 fn nth_input(number: usize) -> Option<(Inventory, bool)> {
-    use DataDirLayout::{Current, Flat, Moving, Nested};
     let choose = &mut Choices(number);
     let path = PathBuf::new;
     let leftovers = |earlier, has_damage, later| {
@@ -70,19 +69,9 @@ fn nth_input(number: usize) -> Option<(Inventory, bool)> {
         ),
         (IdentityFile::Damaged(String::new()), None),
     ]);
-    let (layout, mount_point) = choose.of(&[
-        (Current, None),
-        (Flat, None),
-        (Moving, None),
-        (Nested, None),
-        (Nested, Some(path())),
-    ]);
     let found = Inventory {
-        data_dir: path(),
-        layout,
         identity,
         other_data: choose.flag().then(path),
-        mount_point,
         remnant,
         log,
         was_log_used_here: choose.flag(),
@@ -97,17 +86,14 @@ fn nth_input(number: usize) -> Option<(Inventory, bool)> {
 
 fn keeps_the_promises(found: &Inventory, gets_data: bool, step: Option<&Step>) -> bool {
     let log = &found.log;
-    let is_current = found.layout == DataDirLayout::Current;
     match step {
         // No data are ignored, and no log becomes an empty cluster.
         None if found.identity == IdentityFile::Missing => {
-            is_current
-                && found.remnant.is_none()
-                && (!log.has_segments || gets_data && found.was_log_used_here)
+            found.remnant.is_none() && (!log.has_segments || gets_data && found.was_log_used_here)
         }
         // Nothing runs or changes while it is unclear whose data count.
-        _ if found.other_data.is_some() || found.mount_point.is_some() => false,
-        None if !is_current || found.identity != IdentityFile::Sound => false,
+        _ if found.other_data.is_some() => false,
+        None if found.identity != IdentityFile::Sound => false,
         // No other member's log is displaced.
         None if found.log_place == LogPlace::AsRestored => {
             !log.has_segments || found.was_log_used_here || log.pairing == Pairing::Matching
@@ -124,8 +110,7 @@ fn keeps_the_promises(found: &Inventory, gets_data: bool, step: Option<&Step>) -
             .is_some_and(|it| it.later_segments.is_empty() || log.pairing == Pairing::Matching),
         // A disk that is not mounted is no reason for a repair.
         Some(Step::RequestRepair) => found.has_peers && log.pairing == Pairing::Matching,
-        Some(Step::UpgradeLayout) => !is_current,
-        Some(Step::RestoreIdentity(_) | Step::MoveLogOutOfStateDir) => is_current,
+        Some(Step::RestoreIdentity(_) | Step::MoveLogOutOfStateDir) => true,
     }
 }
 
@@ -146,8 +131,8 @@ fn every_inventory_is_refused_or_safe() {
     }
     assert_eq!(
         outcomes.iter().flatten().count(),
-        6,
+        5,
         "each step is taken, and some directory is ready"
     );
-    assert_eq!(outcomes.len() - 6, 12, "each refusal occurs");
+    assert_eq!(outcomes.len() - 5, 10, "each refusal occurs");
 }

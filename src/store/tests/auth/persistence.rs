@@ -6,27 +6,23 @@ use urd_wal::disk::memory::MemoryDisk;
 
 use super::*;
 use crate::Store;
-use crate::storage;
 use crate::tests::{put, receive};
-use crate::tree::TreeFormat;
 
-/// The first release can read a checkpoint if there were never users or roles.
 #[test]
-fn a_checkpoint_with_users_has_another_format() {
+fn a_checkpoint_keeps_users_and_roles() {
     let disk = MemoryDisk::new(512);
     let mut feed = Feed::new();
     ok(feed.apply(&Command::Put(put("a", "1"))));
     let store = feed.reopen(&disk);
-    assert_eq!((TreeFormat::of(&store.view()), store.auth().revision()), (TreeFormat::V1, 1));
+    assert_eq!(store.auth().revision(), 1);
 
     feed.manage(&[add_role("r")]);
     let store = feed.reopen(&disk);
-    assert_eq!((TreeFormat::of(&store.view()), store.auth()), (TreeFormat::V2, feed.store.auth()));
+    assert_eq!(store.auth(), feed.store.auth());
 
-    // An older release would have ignored the users, so it must not read this.
     feed.manage(&[delete_role("r"), add_user("root"), grant_role("root", "root"), enable()]);
     let mut store = feed.reopen(&disk);
-    assert_eq!((TreeFormat::of(&store.view()), store.auth()), (TreeFormat::V2, feed.store.auth()));
+    assert_eq!(store.auth(), feed.store.auth());
     assert!(store.publish().auth().is_enabled());
     assert_eq!(store.check(), []);
 }
@@ -34,7 +30,7 @@ fn a_checkpoint_with_users_has_another_format() {
 #[test]
 fn another_member_gets_users_with_a_snapshot() {
     let mut feed = guarded();
-    let store = receive(storage::SnapshotExport::of(&feed.view()));
+    let store = receive(feed.view().export());
     assert_eq!(store.auth(), feed.store.auth());
 }
 
@@ -57,7 +53,7 @@ fn damage_in_pages_of_users_is_found_at_the_start() {
     for page in 0..pages {
         let damaged = disk.copy();
         damaged.corrupt(&name, page * 4096 + 100, 1);
-        let opened = block_on(storage::open(&damaged, u64::MAX));
+        let opened = block_on(urd_engine::open(&damaged));
         assert!(!opened.is_ok_and(|engine| Store::open(engine).is_ok()), "page {page}");
     }
 }

@@ -2,13 +2,13 @@
 //!
 //! The conversion must fail, or give the store that was written. Without a valid meta page the tree
 //! is empty. With corrected checksums the pages can have other contents, and there must only be no
-//! panic. The offsets are from `src/store/tree/FORMAT.md`.
+//! panic. The offsets are from `src/upgrade/FORMAT.md`.
 
 use futures_lite::future::block_on;
 use urd_base::ids::Index;
 use urd_engine::Engine;
 use urd_store::Store;
-use urd_store::storage;
+use urd_upgrade::read_store;
 use urd_wal::disk::memory::MemoryDisk;
 
 use super::edits::{EditedFile, Edits, FileTarget};
@@ -29,7 +29,7 @@ const TRAILER_BYTES: usize = 16;
 
 pub struct CheckpointSample {
     file: EditedFile,
-    /// The digests that are valid: of an empty store, and of the one that was written.
+    /// The digests that are valid: of an empty store, and of each checkpoint in the file.
     states: Vec<(Index, u32)>,
 }
 
@@ -38,7 +38,10 @@ pub fn target() -> FileTarget<CheckpointSample> {
     FileTarget {
         name: "checkpoint",
         about: "edits of a checkpoint file: which file, flags (1: correct checksums), then 12 bytes for each edit",
-        sets: vec![write(3), write(60), write(200)],
+        sets: vec![
+            sample(include_bytes!("../../../../src/upgrade/samples/first-release.tree"), 2),
+            sample(include_bytes!("../../../../src/upgrade/samples/long-keys.tree"), 1),
+        ],
         run,
     }
 }
@@ -56,7 +59,7 @@ fn run(set: &CheckpointSample, edits: &Edits<'_>) -> FuzzOutcome {
     let mut outcome = FuzzOutcome::default();
     let mut warnings = Vec::new();
     let states = (!edits.can_forge()).then_some(&set.states[..]);
-    match block_on(storage::read(&disk, &mut warnings)) {
+    match block_on(read_store(&disk, &mut warnings)) {
         Err(error) => outcome.text(&error),
         Ok(engine) => check(engine, states, &mut outcome),
     }
@@ -87,14 +90,18 @@ pub(super) fn check(engine: Engine, states: Option<&[(Index, u32)]>, outcome: &m
     }
 }
 
-/// Writes the tree of a store with so many entries.
-fn write(entries: usize) -> CheckpointSample {
-    let disk = MemoryDisk::new(BLOCK);
-    let mut store = Store::new();
-    samples::fill(&mut store, entries);
-    let states = vec![samples::digest(&Store::new().view()), samples::digest(&store.publish())];
-    block_on(storage::downgrade(&disk, &store.view())).expect("a disk that works");
-    CheckpointSample { file: EditedFile { name: NAME.to_owned(), bytes: disk.bytes(NAME) }, states }
+/// If the newer of a file's two checkpoints is damaged, the older one counts.
+fn sample(bytes: &[u8], checkpoints: usize) -> CheckpointSample {
+    let mut states = vec![samples::digest(&Store::new().view())];
+    for erased_page in 0..checkpoints {
+        let mut file = bytes.to_vec();
+        file[erased_page * PAGE_BYTES..][..PAGE_BYTES].fill(0);
+        let disk = MemoryDisk::new(BLOCK);
+        disk.put(NAME, file);
+        let engine = block_on(read_store(&disk, &mut Vec::new())).expect("a sound tree");
+        states.push(samples::digest(&Store::open(engine).expect("a sound store").view()));
+    }
+    CheckpointSample { file: EditedFile { name: NAME.to_owned(), bytes: bytes.to_vec() }, states }
 }
 
 /// Returns the offsets of pages and cells. The first page is at `begin`.

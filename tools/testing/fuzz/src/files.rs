@@ -8,7 +8,7 @@
 use futures_lite::future::block_on;
 use urd_base::ids::{Index, Revision};
 use urd_store::Store;
-use urd_store::storage;
+use urd_upgrade::read_store;
 use urd_wal::disk::memory::MemoryDisk;
 
 use super::checkpoint::{PAGE_BYTES, check};
@@ -84,12 +84,12 @@ fn run(set: &EngineSample, edits: &Edits<'_>) -> FuzzOutcome {
     for file in files {
         disk.put(&file.name, file.bytes);
     }
-    match block_on(storage::read(&disk, &mut Vec::new())) {
-        Err(storage::EngineError::Damaged(damage)) => outcome.text(&damage.what),
+    match block_on(read_store(&disk, &mut Vec::new())) {
+        Err(urd_engine::EngineError::Damaged(damage)) => outcome.text(&damage.what),
         Err(error) => outcome.text(&error),
         Ok(engine) => check(engine, states, &mut outcome),
     }
-    if let Ok(mut engine) = block_on(storage::read(&disk, &mut Vec::new()))
+    if let Ok(mut engine) = block_on(read_store(&disk, &mut Vec::new()))
         && engine.check().is_ok()
     {
         engine.set_defragmenting(true);

@@ -12,7 +12,7 @@
 //! - `backup`: a database of etcd. The restored store has what was written, or an error.
 //! - `archive`: the names and bytes of an archive's files. A restore gives a consistent store, or
 //!   an error.
-//! - `state`: a snapshot from an earlier release. The installed store has what was sent, or an
+//! - `state`: the tree in an old archive's base. The installed store has what was sent, or an
 //!   error.
 //! - `batch`: an entry of the raft log. No panic; two stores that apply it are equal.
 //! - `v2`: requests to the v2 API over HTTP/1.1. No panic; responses are HTTP and JSON; the store

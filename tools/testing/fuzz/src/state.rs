@@ -1,14 +1,13 @@
-//! Target `state`: a snapshot from a member with an earlier release that was edited before it is
-//! installed.
+//! Target `state`: the B+tree in an old archive's base, edited before it is restored.
 //!
 //! Installing it must fail, or give the store that was sent. With corrected checksums the contents
 //! can be different, and there must only be no panic.
 
 use futures_lite::future::block_on;
 use urd_base::ids::Index;
-use urd_base::version::FIRST;
+use urd_engine::EngineError;
 use urd_store::Store;
-use urd_store::storage::{EngineError, SnapshotExport, SnapshotImport};
+use urd_upgrade::BaseImport;
 use urd_wal::disk::memory::MemoryDisk;
 
 use super::checkpoint::{check, fix_page_checksums, places};
@@ -31,28 +30,27 @@ pub struct SnapshotSample {
 
 /// Creates the snapshots that inputs edit.
 pub fn target() -> FileTarget<SnapshotSample> {
-    let full = |entries| {
-        let mut store = Store::new();
-        samples::fill(&mut store, entries);
-        send(&store)
-    };
     FileTarget {
         name: "state",
         about: "edits of a snapshot: which snapshot, flags (1: correct checksums), then 12 bytes for each edit",
-        sets: vec![send(&samples::first_store()), full(3), full(80)],
+        sets: vec![
+            sample(include_bytes!("../../../../src/upgrade/samples/empty.stream")),
+            sample(include_bytes!("../../../../src/upgrade/samples/first-release.stream")),
+            sample(include_bytes!("../../../../src/upgrade/samples/long-keys.stream")),
+        ],
         run,
     }
 }
 
-fn send(store: &Store) -> SnapshotSample {
-    let view = store.view();
-    let export = block_on(SnapshotExport::for_version(&MemoryDisk::new(BLOCK), &view, FIRST, 0));
-    let mut export = export.expect("a disk that works");
-    let mut chunks = Vec::new();
-    while let Some(chunk) = export.next_chunk().expect("a sound tree") {
-        chunks.push(EditedFile { name: format!("{:04}", chunks.len()), bytes: chunk.to_vec() });
-    }
-    SnapshotSample { chunks, state: samples::digest(&view) }
+fn sample(stream: &[u8]) -> SnapshotSample {
+    let bytes = [&[0; CHUNK_HEAD_BYTES], stream].concat();
+    let import = async {
+        let import = BaseImport::new(MemoryDisk::new(BLOCK)).write(&bytes).await?;
+        import.finish().await?.install().await
+    };
+    let store = Store::open(block_on(import).expect("a sound stream")).expect("a sound store");
+    let chunks = vec![EditedFile { name: "0000".to_owned(), bytes }];
+    SnapshotSample { chunks, state: samples::digest(&store.view()) }
 }
 
 fn run(set: &SnapshotSample, edits: &Edits<'_>) -> FuzzOutcome {
@@ -79,7 +77,7 @@ pub(super) async fn install(
     outcome: &mut FuzzOutcome,
 ) {
     let disk = MemoryDisk::new(BLOCK);
-    let mut import = SnapshotImport::new(disk.clone());
+    let mut import = BaseImport::new(disk.clone());
     for chunk in chunks {
         import = match import.write(&chunk.bytes).await {
             Ok(import) => import,

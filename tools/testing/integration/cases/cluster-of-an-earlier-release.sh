@@ -13,10 +13,11 @@ start_stored() {
 # Whether the command in the further arguments prints the pattern $2 at member $1.
 prints() { at "$1" --user root:secret --command-timeout 20s "${@:3}" >"$T/out" 2>&1 && grep -q "$2" "$T/out"; }
 has_v2_keys() {
-    curl -sm 20 -u root:secret "http://127.0.0.1:$((C + 10 * $1))/v2/keys/?recursive=true&sorted=true" | sha256sum | grep -q "^$2"
+    curl -sm 20 -u root:secret "http://127.0.0.1:$((C + 10 * $1))/v2/keys/?recursive=true&sorted=true" |
+        sed 's/"ttl":[0-9]*//g' | sha256sum | grep -q "^$2"
 }
 
-# The arguments are the release's commit, and its revision, HashKV, hash of the v2 keys and number of leases.
+# The arguments are the name of the files, and its revision, HashKV, hash of the v2 keys and number of leases.
 check() {
     local n started=()
     rm -rf "${T:?}"/three-?
@@ -41,6 +42,9 @@ check() {
     wait "${started[@]}" 2>/dev/null
 }
 
+# Releases 0.1.0 and 0.2.0 have left no cluster of three. Release 0.5.0 has kept this one at cluster version 2, and converted its stores
+# to B+trees. One member has the layout of 0.1.0, one that of 0.2.0, and one that of 0.2.0 with the links for 0.1.0.
+check three-at-version-2 634 1918211316 2f657cc4f660e8d6 2
 check 29d89920 3201 3131138760 b7c99145dc645e36 5
 check 2c0621e0 1839 2418408729 75d8af081dd628c3 3
 right

@@ -324,7 +324,6 @@ fn status_has_the_cluster_version_before_the_first_checkpoint() {
     assert_eq!(status["cluster_version"], SUPPORTED_VERSIONS.highest.0, "{status}");
 }
 
-/// The tests of upgrades have a downgrade that converts the files.
 #[tokio::test]
 async fn a_downgrade_to_the_previous_release_changes_nothing() {
     if only_urd("its directory is its own") {
@@ -337,7 +336,7 @@ async fn a_downgrade_to_the_previous_release_changes_nothing() {
     let before = files(server.data_directory());
     let printed = urdutl(&["downgrade"], data);
     assert_eq!(printed.code, Some(0), "{}", printed.stderr);
-    assert!(printed.stdout.contains("needs no conversion for 0.5.0"), "{}", printed.stdout);
+    assert!(printed.stdout.contains("needs no conversion"), "{}", printed.stdout);
     assert!(files(data) == before, "nothing was changed");
 }
 

@@ -39,8 +39,8 @@
 //! In a quarter of the seeds, clients also send [`varied`] requests, with compressed values and
 //! responses in parts, and [`probes`] read leases and v2's keys, and log in.
 //!
-//! Half of the seeds have a [`Sequel`]: a restore from a backup, a conversion to the format of
-//! release 0.1.0 and back, or a migration of the data to standby clusters (`cluster/take_over`).
+//! Half of the seeds have a [`Sequel`]: a restore from a backup, an inspection of the stopped
+//! members' files, or a migration of the data to standby clusters (`cluster/take_over`).
 //! Each copy must have the changes that its original has published (`contents`).
 //!
 //! One seed in eight ends with a second, small cluster, whose clients compete for a lock

@@ -18,7 +18,6 @@ use urd_member::repair::marker::Marker;
 use urd_member::repair::{RepairCause, RestartFacts, StartStage};
 use urd_proto::etcdserverpb::Member as Record;
 use urd_store::Store;
-use urd_store::storage;
 use urd_wal::disk::memory::{MemoryDisk, Survival};
 use urd_wal::{Log, LogPosition, OpenError, Recovered};
 
@@ -364,7 +363,7 @@ impl Opening<'_> {
         options: DriverOptions,
         rng: &mut Rng,
     ) -> Result<(MemberDriver, AppliedEntries), StartResult> {
-        let opened = storage::open(disk, u64::MAX).await;
+        let opened = urd_engine::open(disk).await;
         let mut engine =
             opened.map_err(|it| StartResult::of_error(RepairCause::of_engine(&it), it))?;
         engine.set_sizes(self.settings.scale.engine);

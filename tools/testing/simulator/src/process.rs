@@ -13,7 +13,6 @@ use urd_api::migration::source::SourceClient;
 use urd_base::history::DirectoryId;
 use urd_base::ids::MemberId;
 use urd_base::version::{Version, VersionRange};
-use urd_engine::EngineError;
 use urd_member::condition::Condition;
 use urd_member::published::Published;
 use urd_member::raft::Fatal;
@@ -26,7 +25,6 @@ use urd_member::{
 use urd_store::View;
 use urd_store::command::raised_version;
 use urd_store::members::FIRST_INDEX;
-use urd_store::storage::SnapshotExport;
 use urd_wal::AppendError;
 use urd_wal::disk::memory::MemoryDisk;
 
@@ -441,15 +439,9 @@ impl Process {
         world.receives.set(Some(sent));
         let disk = self.disk.clone();
         let chunk_bytes = if self.sites.acts(Site::SmallPieces) { PAGE_BYTES } else { usize::MAX };
-        let version = self.member.settings().understands.highest;
         let has_lacked_space = world.published().missing_snapshot_bytes > 0;
         let future = Box::pin(async move {
-            let scratch = MemoryDisk::new(512);
-            let stream = SnapshotExport::for_version(&scratch, &snapshot.view, version, 0).await;
-            if let Err(EngineError::Damaged(damage)) = &stream {
-                snapshot.sender.read_failed(damage);
-            }
-            let mut stream = stream.ok()?.in_chunks_of(chunk_bytes);
+            let mut stream = snapshot.view.export().with_offer().in_chunks_of(chunk_bytes);
             let next = async |reply: Vec<u8>| snapshot.next_chunk(&mut stream, &reply);
             let received = snapshots::receive(disk, message, has_lacked_space, next, |_, _| {});
             match async { received.await?.verify().await }.await {

@@ -13,7 +13,7 @@ use futures_lite::future::block_on;
 use raft::eraftpb::Entry;
 use urd_base::ids::{Index, MemberId, Revision};
 use urd_member::raft::{entry, replay};
-use urd_store::{Store, View, storage};
+use urd_store::{Store, View};
 use urd_wal::disk::memory::MemoryDisk;
 use urd_wal::disk::plain::PlainDisk;
 use urd_wal::disk::read_only::ReadOnlyDisk;
@@ -86,7 +86,7 @@ impl MovedMember<'_> {
     /// Reads the directory as `urdutl` does, up to the entry `last`.
     async fn read(&self, path: &Path, last: Index) -> Verdict {
         let disk = ReadOnlyDisk::new(path);
-        let engine = storage::read(&disk, &mut Vec::new()).await?;
+        let engine = urd_engine::read(&disk).await?;
         engine.check()?;
         let mut store = Store::open(engine)?;
         let log = Offline::open(disk).await?;
@@ -109,7 +109,7 @@ impl MovedMember<'_> {
     /// Recovers, defragments, and appends an empty entry. Returns its index.
     async fn write<D: Disk>(&self, disk: D) -> Verdict<Index> {
         let applied = self.view.applied();
-        let mut store = Store::open(storage::open(&disk, u64::MAX).await?)?;
+        let mut store = Store::open(urd_engine::open(&disk).await?)?;
         let options = LogOptions { segment_bytes: SEGMENT_BYTES, salt: applied.0 };
         let (mut log, _) = Log::open(disk.clone(), options).await?;
         replay::replay_all(&log.entries(), applied, self.id, &mut store)?;

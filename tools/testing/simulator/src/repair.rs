@@ -14,7 +14,6 @@ use urd_member::repair::{
     Repair, RepairFiles, RepairServices, SalvagedPieces, Setback, WantedPiece,
 };
 use urd_member::snapshots::{self, ArrivedSnapshot};
-use urd_store::storage::SnapshotExport;
 use urd_wal::LogPosition;
 use urd_wal::disk::memory::MemoryDisk;
 
@@ -149,7 +148,7 @@ impl RepairServices for Mailbox {
         let arrived =
             |state: &mut Exchange| state.transfer.take().filter(|it| it.message.from == peer.0);
         let mut transfer = self.await_some(PATIENCE, arrived).await.ok_or("it has not begun")?;
-        let mut stream = SnapshotExport::of(&transfer.snapshot.view);
+        let mut stream = transfer.snapshot.view.export();
         let disk = self.disk.clone();
         let message = transfer.message.clone();
         let received = snapshots::receive(

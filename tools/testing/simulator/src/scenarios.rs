@@ -276,10 +276,10 @@ pub const ALL: &[Scenario] = &[
         settings.users = true;
         settings.sequel = Some(Sequel::Restore);
     }),
-    Scenario::new("files-go-back-to-the-first-release", |settings| {
+    Scenario::new("files-are-read-offline", |settings| {
         settings.duration = settings.duration.min(SECOND);
         settings.checkpoint_entries = 20;
-        settings.sequel = Some(Sequel::Downgrade);
+        settings.sequel = Some(Sequel::Inspection);
     }),
     Scenario::new("a-standby-takes-over", |settings| {
         settings.duration = settings.duration.min(SECOND);

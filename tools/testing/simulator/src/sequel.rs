@@ -7,9 +7,8 @@ pub enum Sequel {
     /// All members are restored from a backup, and the run goes on with them. The backup is also
     /// converted as etcd's database.
     Restore,
-    /// The stopped members' files are read, and converted to the format of release 0.1.0. Their
-    /// next start converts them back.
-    Downgrade,
+    /// The stopped members' files are read, as `urdutl` does.
+    Inspection,
     /// The data become those of a source, which standby clusters copy and take over from.
     Standby,
 }
@@ -20,7 +19,7 @@ impl Sequel {
     pub(super) fn of(seed: u64) -> Option<Self> {
         match Rng::with_seed(seed ^ 0x5e90_e100).u32(0..6) {
             0 => Some(Self::Restore),
-            1 => Some(Self::Downgrade),
+            1 => Some(Self::Inspection),
             2 => Some(Self::Standby),
             _ => None,
         }

@@ -15,6 +15,7 @@ use urd_api::shard::Publication;
 use urd_base::history::DirectoryId;
 use urd_base::ids::{Index, MemberId, Revision, Term};
 use urd_base::version::Version;
+use urd_engine::EngineExport;
 use urd_member::condition::Condition;
 use urd_member::peer_request::{PeerRequest, PeerRequestKind, PeerResponse};
 use urd_member::prefetch::Prefetched;
@@ -32,7 +33,6 @@ use urd_store::View;
 use urd_store::auth::TokenChange;
 use urd_store::lease::LeaseChange;
 use urd_store::members::Members;
-use urd_store::storage::SnapshotExport;
 use urd_wal::disk::memory::MemoryDisk;
 
 use super::job::{SimulatedJob, wait};
@@ -68,11 +68,12 @@ impl OutgoingSnapshot {
     /// Reads the next chunk. The sender records damage, and goes on.
     pub(super) fn next_chunk(
         &self,
-        export: &mut SnapshotExport,
+        export: &mut EngineExport,
         reply: &[u8],
     ) -> Result<Option<Bytes>, String> {
         export.take_reply(reply);
-        let chunk = export.next_chunk().map_err(|damage| damage.to_string());
+        let chunk =
+            export.next_chunk().map(|it| it.map(Bytes::from)).map_err(|damage| damage.to_string());
         chunk.inspect_err(|damage| self.sender.record_damage(damage))
     }
 }
@@ -299,10 +300,6 @@ impl World for SimulatedWorld {
                 ended: begun,
             })
         }));
-    }
-
-    fn prepare_checkpoint(&self, _: &View) -> impl Future<Output = ()> + 'static {
-        wait(0)
     }
 
     fn is_under_memory_pressure(&self, _: &View) -> bool {

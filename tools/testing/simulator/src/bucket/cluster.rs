@@ -8,6 +8,7 @@ use fastrand::Rng;
 use futures_lite::future::block_on;
 use urd_base::history::{ClusterHistory, LogId, Origin, Timeline};
 use urd_base::ids::{Revision, Term};
+use urd_engine::EngineImport;
 use urd_formats::archive::UtcTime;
 use urd_formats::archive::catalogue::{ArchiveFile, Moment};
 use urd_formats::archive::uploader::{BaseAges, UploaderRole};
@@ -17,7 +18,6 @@ use urd_proto::etcdserverpb::{
 use urd_store::auth::AuthRequest;
 use urd_store::command::{Batch, BatchBuilder, Command};
 use urd_store::history::Identify;
-use urd_store::storage::SnapshotImport;
 use urd_store::{Store, View};
 use urd_wal::disk::memory::MemoryDisk;
 
@@ -89,7 +89,7 @@ fn records(members: usize) -> Vec<Record> {
 /// A store with the data of `view`.
 pub(super) fn revive(view: &View) -> Store {
     let mut export = view.export();
-    let mut import = SnapshotImport::new(MemoryDisk::new(512));
+    let mut import = block_on(EngineImport::begin(MemoryDisk::new(512))).expect("the disk works");
     while let Some(chunk) = export.next_chunk().expect("the view is sound") {
         import = block_on(import.write(&chunk)).expect("the disk works");
     }

@@ -1,21 +1,18 @@
-//! Offline operations on the files of stopped members: restoring a backup, and downgrading to
-//! release 0.1.0.
+//! Offline operations on the files of stopped members: restoring a backup, and reading them as
+//! `urdutl` does.
 
 use fastrand::Rng;
 use raft::eraftpb::HardState;
 use urd_base::history::{LogId, Origin, Timeline};
 use urd_base::ids::{Index, MemberId};
-use urd_base::version::Feature;
-use urd_engine::CHECKPOINT_FILE;
 use urd_member::raft::{entry, replay};
 use urd_store::fingerprint::DataFingerprint;
-use urd_store::storage::{self, CheckpointFile};
 use urd_store::{Store, View};
 use urd_wal::disk::memory::MemoryDisk;
 use urd_wal::{LogOptions, LogPosition, Offline};
 
 use super::super::backup::{Backup, Checking};
-use super::super::contents::{KeyChanges, same, same_hash, same_tables};
+use super::super::contents::{KeyChanges, same};
 use super::super::member::{Loss, drive};
 use super::super::sequel::Sequel;
 use super::super::settings::BLOCK;
@@ -23,8 +20,6 @@ use super::super::violation::{ClusterChecker, ClusterViolation};
 use super::{ScheduledEvent, SimulatedCluster};
 
 const POWER: &str = "the disk has power";
-/// Upper bound of the disk operations before a conversion loses power.
-const OPERATIONS_MAX: u64 = 24;
 /// Upper bound of the attempts to find the cluster without an election.
 const RECOVERIES_MAX: u32 = 20;
 
@@ -35,7 +30,7 @@ impl SimulatedCluster {
         processes.map(|process| &process.view).max_by_key(|view| view.applied()).cloned()
     }
 
-    /// Restores or converts the files of all members, if the seed calls for it. The cluster must be
+    /// Restores or reads the files of all members, if the seed calls for it. The cluster must be
     /// healthy.
     pub(super) fn work_offline(&mut self) -> Result<(), ClusterViolation> {
         let mut rng = Rng::with_seed(self.settings.seed ^ 0x0ff1_14e0);
@@ -46,11 +41,11 @@ impl SimulatedCluster {
                 self.come_to_rest()?;
                 ClusterChecker::Copies.check(self.restore_all(&earlier, &mut rng))?;
             }
-            Some(Sequel::Downgrade) => {
+            Some(Sequel::Inspection) => {
                 for id in self.running() {
-                    let converted = self.downgrade(id, &mut rng);
-                    let converted = converted.map_err(|error| format!("member {id}: {error}"));
-                    ClusterChecker::Copies.check(converted)?;
+                    let inspected =
+                        self.read_offline(id).map_err(|error| format!("member {id}: {error}"));
+                    ClusterChecker::Copies.check(inspected)?;
                 }
             }
             Some(Sequel::Standby) | None => return Ok(()),
@@ -137,37 +132,12 @@ impl SimulatedCluster {
         Ok(())
     }
 
-    /// Kills a member, and converts its files as `urdutl downgrade` does, if the cluster version
-    /// allows that. The conversions in both directions may lose power.
-    fn downgrade(&mut self, id: u64, rng: &mut Rng) -> Checking<()> {
+    /// Kills a member, and checks that its files have all changes up to their revision.
+    fn read_offline(&mut self, id: u64) -> Checking<()> {
         self.lose(id, Loss::Kill);
-        let original = self.replayed(id)?;
-        KeyChanges::new(&self.truth.events).check(&original, original.revision().0)?;
-        let disk = self.members[&id].disk.clone();
-        let checkpoint = drive(&disk, read_store(&disk)).expect(POWER)?;
-        if original.members().version().has(Feature::FileSnapshots)
-            || checkpoint.statistics().checkpoint == 0
-        {
-            return Ok(());
-        }
-        let checkpoint = checkpoint.view();
-        disk.crash_at(disk.operations() + rng.u64(..OPERATIONS_MAX));
-        let written = drive(&disk, storage::downgrade(&disk, &checkpoint));
-        if !disk.crashed() {
-            written.expect(POWER)?;
-            let copy = disk.copy();
-            drive(&copy, check_tree(&copy, &checkpoint)).expect(POWER)?;
-        }
-        self.lose(id, Loss::Power);
-        same_data(&self.replayed(id)?, &original)?;
-        let disk = self.members[&id].disk.clone();
-        disk.crash_at(disk.operations() + rng.u64(..OPERATIONS_MAX));
-        let opened = drive(&disk, storage::open_in_steps(&disk, u64::MAX, 1 << rng.u32(8..20)));
-        if !disk.crashed() {
-            opened.expect(POWER)?;
-        }
-        self.lose(id, Loss::Power);
-        Ok(same_data(&self.replayed(id)?, &original)?)
+        let view = self.replayed(id)?;
+        KeyChanges::new(&self.truth.events).check(&view, view.revision().0)?;
+        Ok(())
     }
 
     /// The data of a stopped member as `urdutl` reads them: its checkpoint, and the committed
@@ -201,26 +171,5 @@ async fn write_member(disk: &MemoryDisk, mut store: Store, options: LogOptions) 
 }
 
 async fn read_store(disk: &MemoryDisk) -> Checking<Store> {
-    Ok(Store::open(storage::read(disk, &mut Vec::new()).await?)?)
-}
-
-/// A start without free space must leave the file of release 0.1.0 as it is. That file has all data
-/// of the `checkpoint`.
-async fn check_tree(disk: &MemoryDisk, checkpoint: &View) -> Checking<()> {
-    if storage::open(disk, 0).await.is_ok() || !storage::has_tree_format(disk).await? {
-        return Err("the store is converted without free space".into());
-    }
-    let CheckpointFile::Whole(engine) =
-        storage::read_checkpoint_file(disk, CHECKPOINT_FILE).await?
-    else {
-        return Err("the file of release 0.1.0 has no data".into());
-    };
-    Ok(same_data(&Store::open(*engine)?.view(), checkpoint)?)
-}
-
-fn same_data(copy: &View, original: &View) -> Result<(), String> {
-    same("the last entry", &copy.stamp(), &original.stamp())?;
-    same("members", &copy.members().to_vec(), &original.members().to_vec())?;
-    same_hash(copy, original)?;
-    same_tables(copy, original)
+    Ok(Store::open(urd_engine::read(disk).await?)?)
 }

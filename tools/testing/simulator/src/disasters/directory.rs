@@ -9,8 +9,8 @@ use urd_base::ids::{Index, MemberId};
 use urd_member::admission::DirectoryIdentity;
 use urd_member::raft::replay::ApplyObserver;
 use urd_member::raft::{DriverOptions, Flow, entry};
+use urd_store::Store;
 use urd_store::members::Member;
-use urd_store::{Store, storage};
 use urd_wal::Log;
 use urd_wal::disk::memory::MemoryDisk;
 
@@ -106,7 +106,7 @@ impl MachineDirectory {
     ) -> Result<(MemberDriver, AppliedEntries), String> {
         let text = |error: &dyn std::error::Error| error.to_string();
         let membership = self.membership.as_ref().ok_or("it is not a member")?;
-        let engine = storage::open(&self.disk, u64::MAX).await.map_err(|error| text(&error))?;
+        let engine = urd_engine::open(&self.disk).await.map_err(|error| text(&error))?;
         let mut store = Store::open(engine).map_err(|error| text(&error))?;
         let opened =
             Log::open(self.disk.clone(), log_options(settings.segment_bytes, random)).await;

@@ -16,9 +16,9 @@ use urd_api::v3::watch::WatchHub;
 use urd_base::ids::{MemberId, Term};
 use urd_member::published::Published;
 use urd_rpc::Scope;
+use urd_store::Store;
 use urd_store::command::{Batch, BatchBuilder};
 use urd_store::v2::{AUTH_ENABLED, AUTH_IS_ENABLED, V2Request, WriteAction};
-use urd_store::{Store, storage};
 use urd_wal::disk::memory::MemoryDisk;
 
 use super::{HostedShard, LIMITS, ShardParts};
@@ -87,7 +87,7 @@ fn a_change_of_the_log_level_gets_503_if_its_user_is_unreadable() {
         for offset in memchr::memmem::find_iter(&sound.bytes(&name), br#""user":"1500""#) {
             let disk = sound.copy();
             disk.corrupt(&name, offset, 4);
-            let Ok(engine) = block_on(storage::open(&disk, u64::MAX)) else { continue };
+            let Ok(engine) = block_on(urd_engine::open(&disk)) else { continue };
             let Ok(store) = Store::open(engine) else { continue };
             let (status, has_met_damage) = change_log_level(&store);
             assert_eq!(status, if has_met_damage { 503 } else { 401 }, "{name} at {offset}");

@@ -15,7 +15,6 @@ use raft::eraftpb::Message;
 use tokio::sync::{Mutex, oneshot};
 use urd_api::shard::Publication;
 use urd_base::ids::MemberId;
-use urd_base::version::SUPPORTED_VERSIONS;
 use urd_member::admission::{AddressHash, DirectoryIdentity, HandshakeIdentity, Whereabouts};
 use urd_member::peer_request::PeerRequestKind;
 use urd_member::raft::message::snapshot_message;
@@ -24,14 +23,12 @@ use urd_peer::{
     DirectoryRecorded, DirectoryRecords, Handler, PeerRefusal, PeerTransport, RefusalReason,
     ResponseFuture, SnapshotReader,
 };
-use urd_store::storage::SnapshotExport;
 use urd_wal::disk::memory::MemoryDisk;
 
 use super::checks::NetworkBug;
 use super::host::MachineHost;
 use crate::job::SimulatedJob;
 use crate::process::Process;
-use crate::settings::BLOCK;
 use crate::world::{Effects, OutgoingSnapshot, PeerCall, PeerReply, Peers, SentSnapshot};
 
 /// The server's request timeout with the default election timeout.
@@ -166,11 +163,7 @@ impl MemberService {
     ) {
         let to = MemberId(message.to);
         let header = message.write_to_bytes().expect("a message can be encoded");
-        let scratch = MemoryDisk::new(BLOCK);
-        let export =
-            SnapshotExport::for_version(&scratch, &snapshot.view, SUPPORTED_VERSIONS.highest, 0)
-                .await;
-        let mut export = export.expect("the files are sound");
+        let mut export = snapshot.view.export().with_offer();
         let next_chunk = async |reply: Bytes| snapshot.next_chunk(&mut export, &reply);
         let is_installed = match transport.send_snapshot(to, header.into(), next_chunk).await {
             Err(urd_peer::SnapshotError::Replaced) => return,
