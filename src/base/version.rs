@@ -104,8 +104,6 @@ pub enum Feature {
     /// Entries with the [history](crate::history), directory ids and term nonces, and replacing a
     /// member in one entry.
     Histories,
-    /// A snapshot begins with a list of its files, and omits those that the receiver has.
-    SnapshotOffers,
     /// The forms of compressed values that begin with a checksum.
     ValueChecksums,
     /// A permission with an empty key or range, which only etcd can have stored, grants nothing.
@@ -120,7 +118,6 @@ impl Feature {
             Self::LimitedCompares => Version(10),
             Self::EntriesOfEtcd => Version(10),
             Self::Histories => Version(12),
-            Self::SnapshotOffers => Version(13),
             Self::ValueChecksums => Version(14),
             Self::InvalidPermissions => Version(14),
         }
