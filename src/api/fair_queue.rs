@@ -42,7 +42,7 @@ impl From<&Share> for Requester {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub enum Lane {
+pub enum LaneKey {
     Connection(u64),
     User(Option<IpAddr>, Option<Arc<str>>),
     Address(Option<IpAddr>),
@@ -51,7 +51,7 @@ pub enum Lane {
 
 /// One lock for each lane. A lock exists only while a request holds it or waits for it.
 #[derive(Clone, Debug, Default)]
-pub struct Lanes(Rc<RefCell<HashMap<Lane, LaneLock>>>);
+pub struct Lanes(Rc<RefCell<HashMap<LaneKey, LaneLock>>>);
 
 #[derive(Debug)]
 struct LaneLock {
@@ -61,13 +61,13 @@ struct LaneLock {
 
 pub struct LaneGuard {
     lanes: Lanes,
-    lane: Lane,
+    lane: LaneKey,
     /// `None` while the request waits.
     permit: Option<OwnedSemaphorePermit>,
 }
 
 impl Lanes {
-    pub async fn lock(&self, lane: Lane) -> LaneGuard {
+    pub async fn lock(&self, lane: LaneKey) -> LaneGuard {
         let semaphore = {
             let mut locks = self.0.borrow_mut();
             let unused = || LaneLock { semaphore: Arc::new(Semaphore::new(1)), requests: 0 };
@@ -143,9 +143,9 @@ impl FairQueue {
         let check = || shortcut().map_or(Ok(()), Err);
         let mut guards = Vec::new();
         for lane in [
-            Lane::Connection(*connection),
-            Lane::User(*address, user.clone()),
-            Lane::Address(*address),
+            LaneKey::Connection(*connection),
+            LaneKey::User(*address, user.clone()),
+            LaneKey::Address(*address),
         ] {
             guards.push(self.lanes.lock(lane).await);
             check()?;

@@ -9,7 +9,7 @@ use urd_base::limits;
 use urd_base::race::after;
 use urd_member::admission::HandshakeIdentity;
 
-use super::admission::{Caller, Refused};
+use super::acceptance::{Caller, Refused};
 use super::connection::{
     BrokenConnection, FrameStream, PeerFrameReader, PeerFrameWriter, split_stream,
 };

@@ -21,9 +21,9 @@
 //! [`Handler`]. Time, tasks and sockets come from a [`PeerHost`], so the simulator runs the same
 //! code as the server.
 
+mod acceptance;
 mod address;
 mod address_checks;
-mod admission;
 mod callbacks;
 mod connection;
 mod dial;

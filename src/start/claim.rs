@@ -28,8 +28,8 @@ use urd_member::admission::{Admitted, DirectoryIdentity, NewcomerPlan, NewcomerR
 use urd_rpc::Scope;
 use urd_store::history::Recorded;
 
-use crate::admission::disk_file;
-use crate::admission::session::{self, Decision};
+use crate::admission_io::disk_file;
+use crate::admission_io::session::{self, Decision};
 use crate::context::StartContext;
 use crate::data_dir::{CHECKPOINT_FILE, DataDir, StoredIdentity};
 use crate::error::RunError;

@@ -17,7 +17,7 @@ use urd_config::{Config, Discovery};
 use urd_runtime as runtime;
 use urd_system::stop::Stop;
 
-use crate::admission::wire;
+use crate::admission_io::wire;
 use crate::error::RunError;
 use crate::member_list::{MemberList, peer_address};
 use crate::resolver::CachingResolver;

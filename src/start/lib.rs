@@ -11,7 +11,7 @@
 //!    now on (`early_probes`). Data of an etcd are converted then ([`takeover`]), damaged files are
 //!    repaired (`repair`), or an archive is restored (`restoring`).
 //! 4. The member's identity (`claim`). A first start finds the other members (`discovery`), and
-//!    bootstraps or joins their cluster ([`admission`]).
+//!    bootstraps or joins their cluster ([`admission_io`]).
 //! 5. The other listeners (`listen`). After that a first start creates `member`, with the identity.
 //!    A later one converts a store of an old format (`contents::upgrade`).
 //!
@@ -20,7 +20,7 @@
 //! A member that carries etcd may run that etcd first ([`carrier`]). Converted data count as
 //! unconfirmed until their [`comparison`] with the other members'.
 
-pub mod admission;
+pub mod admission_io;
 mod apart;
 pub mod bootstrap;
 pub mod carrier;

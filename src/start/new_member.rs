@@ -29,7 +29,7 @@ use urd_store::Store;
 use urd_wal::disk::plain::PlainDisk;
 
 pub use self::error::NewMemberError;
-use crate::admission::disk_file;
+use crate::admission_io::disk_file;
 use crate::data_dir::{
     self, CHECKPOINT_FILE, DataDir, StoredIdentity, etcd_paths, io_error, log_move, log_owner, sync,
 };

@@ -17,7 +17,7 @@ use urd_member::admission::bootstrap::revision_after_restore;
 use urd_store::Store;
 use urd_wal::disk::plain::PlainDisk;
 
-use crate::admission::session;
+use crate::admission_io::session;
 use crate::context::StartContext;
 use crate::data_dir::io_error;
 use crate::error::RunError;

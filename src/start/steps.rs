@@ -18,7 +18,7 @@ use urd_system::service_manager::ServiceManager;
 use urd_system::stop::Stop;
 use urd_system::{SystemError, cpus, resources};
 
-use crate::admission::disk_file;
+use crate::admission_io::disk_file;
 use crate::claim::IdentityClaim;
 use crate::context::StartContext;
 use crate::data_dir::{self, DataDir, DataDirError, MIGRATED, StoredIdentity};

@@ -29,7 +29,7 @@ use urd_store::auth::Caller;
 use super::access;
 use super::pipe::{self, Pace, ResponseReader};
 use super::requests::decode;
-use crate::fair_queue::{Lane, LaneGuard};
+use crate::fair_queue::{LaneGuard, LaneKey};
 use crate::node::ApiNode;
 
 /// Pause between two attempts of [`QueueAgent::remove_leftover`].
@@ -234,7 +234,7 @@ impl<N: ApiNode> QueueAgent<N> {
         reply: &dyn Reply,
     ) -> Result<LaneGuard, Status> {
         let lanes = &self.node.state().memory.queue_key_lanes;
-        unless_cancelled(reply, async { Ok(lanes.lock(Lane::Key(key.clone())).await) }).await
+        unless_cancelled(reply, async { Ok(lanes.lock(LaneKey::Key(key.clone())).await) }).await
     }
 
     /// `caller` is a user that is already authenticated.

@@ -28,7 +28,7 @@ use urd_rpc::reply::unless_cancelled;
 use urd_rpc::status::{Code, Status};
 
 use super::requests::{LIGHT_BYTES_MAX, LIGHT_REQUEST_ITEMS_MAX, decode_txn, is_heavy, malformed};
-use crate::fair_queue::{FairQueue, Lane, LaneGuard, Requester};
+use crate::fair_queue::{FairQueue, LaneGuard, LaneKey, Requester};
 use crate::node::{Serve, StateAccess, Tasks};
 use crate::workspace::MEMORY_POLL_INTERVAL;
 
@@ -164,9 +164,9 @@ async fn wait_for_reservation<N: Tasks>(
             return pending().await;
         }
         let lanes = &node.state().memory.reserved_txn_lanes;
-        let guard = lanes.lock(Lane::Connection(client.connection)).await;
+        let guard = lanes.lock(LaneKey::Connection(client.connection)).await;
         // Only one of these polls for memory.
-        let _first = lanes.lock(Lane::Address(None)).await;
+        let _first = lanes.lock(LaneKey::Address(None)).await;
         (reserve(DecodedPool::OnePerConnection).await, Some(guard))
     };
     or(in_turn, one_per_connection).await

@@ -38,7 +38,7 @@ pub(super) struct Uploads {
     /// The part of `Session::bodies_bytes` that is covered by reservations.
     pub(super) admitted_bytes: usize,
     /// Small and large messages wait separately, as they do for their admission.
-    lanes: [Lane; 2],
+    lanes: [StreamLane; 2],
     /// Whether any lane may have a stream.
     has_waiting: bool,
     /// Bytes of all bodies that have arrived since the last report of progress.
@@ -47,7 +47,7 @@ pub(super) struct Uploads {
 
 /// Only one stream of a lane asks for admission at a time, so that connections take turns.
 #[derive(Debug, Default)]
-struct Lane {
+struct StreamLane {
     queue: StreamQueue,
     asking: Option<StreamHandle>,
     /// The oldest and the newest stream ask in turn, so that a crowd of stalled streams does not delay
@@ -57,7 +57,7 @@ struct Lane {
     admitted: Vec<StreamHandle>,
 }
 
-impl Lane {
+impl StreamLane {
     /// Whether the connection has its part of a lane of `lane_bytes`. The requests that take it up
     /// are then told that another one waits.
     fn is_full(&mut self, streams: &mut Slab<Http2Stream>, lane_bytes: usize) -> bool {

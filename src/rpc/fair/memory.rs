@@ -2,7 +2,7 @@
 //!
 //! Connections count what they hold. If they hold too much together, each may hold less from then
 //! on ([`MemoryPressure`]), and a large response is encoded only as fast as its connection takes it.
-//! Large requests wait for their [admission](super::admission).
+//! Large requests wait for their [admission](super::reservations).
 //!
 //! A response can still exceed what its connection takes, for example by one long key. So large reads
 //! also pause at a *ceiling*. Nobody can tell which memory will be freed, and a fixed ceiling could
@@ -20,7 +20,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
-use super::admission::{Admission, lane_bytes};
+use super::reservations::{Admission, lane_bytes};
 use super::shares::Shares;
 
 /// A connection updates the shared memory budget only when its usage has changed by this much, so

@@ -10,19 +10,19 @@
 //! - [`MemoryBudget`] is the budget for requests and responses.
 //! - An [`Upload`] is a large request's turn to arrive.
 
-mod admission;
 mod memory;
+mod reservations;
 mod rounds;
 mod shares;
 mod turns;
 mod upload;
 mod watchers;
 
-pub use self::admission::SMALL_UPLOAD_BYTES_MAX;
 pub use self::memory::{
     CHARGED_BYTES_MIN, Decoded, DecodedPool, HeldMemory, MemoryBudget, MemoryPressure,
     charge_until_dropped,
 };
+pub use self::reservations::SMALL_UPLOAD_BYTES_MAX;
 pub use self::rounds::{Rounds, Share};
 pub use self::turns::{Credit, Turns};
 pub use self::upload::{Arrival, Stalled, Upload};

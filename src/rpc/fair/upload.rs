@@ -1,12 +1,12 @@
-//! A connection's handles for the [admission](super::admission) of large requests.
+//! A connection's handles for the [admission](super::reservations) of large requests.
 
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use urd_base::error::Unavailable;
 
-use super::admission::{SMALL_UPLOAD_BYTES_MAX, Stage, Ticket};
 use super::memory::{HeldMemory, MemoryBudget, MemoryPressure};
+use super::reservations::{SMALL_UPLOAD_BYTES_MAX, Stage, Ticket};
 use crate::status::Status;
 
 /// Bytes of a message that may arrive without a reservation under memory pressure.

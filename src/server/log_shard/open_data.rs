@@ -12,7 +12,7 @@ use urd_member::raft::{self, Driver};
 use urd_member::{self as member, MemberFailure};
 use urd_proto::etcdserverpb::Member;
 use urd_runtime as runtime;
-use urd_start::admission::forcing;
+use urd_start::admission_io::forcing;
 use urd_start::data_dir::{CHECKPOINT_FILE, log_end, log_owner};
 use urd_start::{PreparedMember, RunError, bootstrap};
 use urd_store::Store;

@@ -22,9 +22,9 @@ use urd_peer::{Handler, PeerRefusal, RefusalReason, ResponseFuture, SnapshotRead
 use urd_runtime as runtime;
 use urd_shard::MemberShared;
 use urd_shard::mesh::inbox::Inbox;
-use urd_start::admission::announcements::Announcer;
-use urd_start::admission::roster::Roster;
-use urd_start::admission::wire;
+use urd_start::admission_io::announcements::Announcer;
+use urd_start::admission_io::roster::Roster;
+use urd_start::admission_io::wire;
 use urd_start::member_list;
 use urd_start::repair::restart::Restarter;
 

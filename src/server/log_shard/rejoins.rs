@@ -13,7 +13,7 @@ use urd_member::admission::rejoin::{RejoinChange, RejoinLeader, RejoinRequest};
 use urd_peer::{DirectoryRecords, PeerTransport};
 use urd_rpc::reply::response_to;
 use urd_shard::ServerShard;
-use urd_start::admission::roster::Roster;
+use urd_start::admission_io::roster::Roster;
 use urd_start::member_list;
 use urd_store::command::{BatchBuilder, Command, CommandKind};
 

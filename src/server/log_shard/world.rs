@@ -34,7 +34,7 @@ use urd_shard::mesh::ToShard;
 use urd_shard::mesh::inbox::Inbox;
 use urd_shard::mesh::port::{Port, post_to_all};
 use urd_shard::tokens;
-use urd_start::admission::roster::Roster;
+use urd_start::admission_io::roster::Roster;
 use urd_start::member_list;
 use urd_store::View;
 use urd_store::auth::TokenChange;

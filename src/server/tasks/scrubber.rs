@@ -23,7 +23,7 @@ use urd_member::repair::{DamagedMember, RepairCause};
 use urd_runtime::{self as runtime, Pool};
 use urd_shard::ServerShard;
 use urd_shard::mesh::inbox::Inbox;
-use urd_start::admission::roster::Roster;
+use urd_start::admission_io::roster::Roster;
 use urd_start::data_dir::StoredIdentity;
 use urd_start::repair::known_members::KnownMembers;
 use urd_start::repair::restart::Restarter;

@@ -10,7 +10,7 @@ use urd_runtime as runtime;
 use urd_shard::mesh::inbox::Inbox;
 use urd_shard::{MemberShared, ServerShard};
 use urd_start::PreparedMember;
-use urd_start::admission::roster::Roster;
+use urd_start::admission_io::roster::Roster;
 
 use crate::tasks::hashes::comparer::Comparer;
 use crate::tasks::hashes::{conversion, corruption};

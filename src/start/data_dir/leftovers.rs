@@ -25,7 +25,7 @@ use urd_wal::{Offline, SegmentId};
 use super::error::DataDirError;
 use super::files::{LEFTOVERS, create_private_dir, rename};
 use super::log_end;
-use crate::admission::disk_file;
+use crate::admission_io::disk_file;
 
 /// The files beside a complete copy of a member.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -6,7 +6,7 @@
 //!    ([`session`]). It finds the other members in the file `members` ([`known_members`]).
 //!
 //! A member that has lost its whole directory comes back as a new one
-//! ([`admission`](super::admission)).
+//! ([`admission_io`](super::admission_io)).
 
 pub mod kept_files;
 pub mod known_members;

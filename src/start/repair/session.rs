@@ -33,8 +33,8 @@ use urd_system::stop::POLL_INTERVAL;
 
 use super::kept_files;
 use super::known_members::KnownMembers;
-use crate::admission::disk_file;
-use crate::admission::roster::Roster;
+use crate::admission_io::disk_file;
+use crate::admission_io::roster::Roster;
 use crate::bootstrap::to_member_message;
 use crate::comparison::record::ConversionRecord;
 use crate::context::StartContext;

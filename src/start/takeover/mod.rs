@@ -92,7 +92,7 @@ pub use self::error::TakeoverError;
 use self::files::TakeOverPaths;
 use self::last_switch::LastSwitch;
 use self::raft_end::RaftEnd;
-use crate::admission::disk_file;
+use crate::admission_io::disk_file;
 use crate::comparison::record::ConversionRecord;
 use crate::data_dir::{DataDirError, etcd_paths, free_bytes, has_log, log_owner};
 use crate::error::RunError;

@@ -10,7 +10,7 @@ use std::path::Path;
 use urd_formats::etcd::wal::message::{Owner, Position};
 use urd_member::admission::DirectoryIdentity;
 
-use crate::admission::disk_file;
+use crate::admission_io::disk_file;
 use crate::data_dir::{DataDirError, replace};
 
 const REVERTED_AT_FILE: &str = "reverted-at";

@@ -29,7 +29,7 @@ use urd_wal::disk::read_only::ReadOnlyDisk;
 use super::files::TakeOverPaths;
 use super::last_switch::LastSwitch;
 use super::raft_end::RaftEnd;
-use crate::admission::disk_file;
+use crate::admission_io::disk_file;
 use crate::bootstrap;
 use crate::data_dir::{DataDir, DataDirError, StoredIdentity, etcd_paths, has_member};
 

@@ -9,7 +9,7 @@ use futures_lite::future::block_on;
 use urd_base::ids::{Index, MemberId};
 use urd_engine::Engine;
 use urd_member::raft::replay;
-use urd_start::admission::disk_file;
+use urd_start::admission_io::disk_file;
 use urd_start::bootstrap;
 use urd_start::data_dir::{DataDir, StoredIdentity, log_end};
 use urd_store::Store;

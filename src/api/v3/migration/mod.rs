@@ -6,7 +6,7 @@
 //! - Serializable reads and watches use this member's state.
 //!
 //! During a copy and after an abort, all calls that read data fail, because the data are
-//! incomplete. Until etcd's users are copied, [`admission`] decides about all calls. Later,
+//! incomplete. Until etcd's users are copied, [`closed`] decides about all calls. Later,
 //! [`guests`] notices when etcd enables authentication.
 //!
 //! [`forwarding`] sends calls to etcd, and [`renewal`] renews leases. [`switch`] is
@@ -14,9 +14,9 @@
 //! switch whose member has stopped. [`hold`] handles etcd's leases after the switch, and
 //! [`source_lost`] ends the migration without etcd. [`v2_data`] finds what is never copied.
 
-mod admission;
 pub mod alarms;
 mod checks;
+mod closed;
 mod common;
 mod forwarding;
 mod guard;
@@ -40,7 +40,7 @@ use urd_rpc::reply::Reply;
 use urd_rpc::status::Status;
 use urd_store::migration::Phase;
 
-pub(crate) use self::admission::awaits_etcd_users;
+pub(crate) use self::closed::awaits_etcd_users;
 pub use self::common::why_incomplete;
 use self::common::{NO_CLIENT, within_ask_timeout};
 pub use self::forwarding::catch_up;
@@ -55,7 +55,7 @@ use crate::node::{ApiNode, LeaderAccess, LogAccess, MaintenanceAccess, Serve, St
 pub(super) fn dispatch<N: ApiNode>(node: &Rc<N>, call: Call, serve_here: impl Serve<N> + Copy) {
     let serve = move |node: &Rc<N>, call| serve(node, call, serve_here);
     if awaits_etcd_users(&**node) {
-        admission::admit(node, call, serve);
+        closed::admit(node, call, serve);
     } else if node.is_auth_enabled() {
         access::admit(node, call, serve);
     } else {

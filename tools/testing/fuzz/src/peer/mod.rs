@@ -18,7 +18,7 @@ use urd_base::ids::MemberId;
 use urd_insight::member_report::MemberReport;
 use urd_member::peer_request::{HistoryHash, PeerRequest, PeerRequestKind, PeerResponse};
 use urd_peer::probe::{self, Received};
-use urd_start::admission::wire;
+use urd_start::admission_io::wire;
 use urd_start::member_list::{self, MemberList};
 
 use self::member::FuzzedMember;

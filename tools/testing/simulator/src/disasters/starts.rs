@@ -14,7 +14,7 @@ use urd_member::admission::{
     NewcomerRole, NewcomerStep, RunningMember, TermNonces,
 };
 use urd_member::repair::RestartFacts;
-use urd_start::admission::wire;
+use urd_start::admission_io::wire;
 use urd_start::bootstrap;
 use urd_store::command::Command;
 

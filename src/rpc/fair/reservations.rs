@@ -46,7 +46,7 @@ struct Request {
 }
 
 #[derive(Debug, Default)]
-struct Lane {
+struct ByteLane {
     reserved_bytes: usize,
     waiting: BTreeSet<Ticket>,
     admits_newest: bool,
@@ -57,7 +57,7 @@ struct Lane {
 pub(super) struct Admission {
     requests: BTreeMap<Ticket, Request>,
     /// The lane for small requests, and that for large ones.
-    lanes: [Lane; 2],
+    lanes: [ByteLane; 2],
     last_ticket: Ticket,
     checked_at: Option<Instant>,
 }
@@ -154,7 +154,7 @@ impl Admission {
 }
 
 impl Request {
-    fn check(&mut self, lane: &mut Lane) {
+    fn check(&mut self, lane: &mut ByteLane) {
         if !matches!(self.stage, Stage::Arriving | Stage::Stalled) {
             return;
         }
