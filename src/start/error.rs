@@ -19,7 +19,7 @@ pub enum RunError {
     #[error(transparent)]
     DataDir(#[from] DataDirError),
     #[error(transparent)]
-    TakeOver(#[from] super::takeover::error::TakeoverError),
+    InPlace(#[from] super::in_place::error::InPlaceError),
     #[error(transparent)]
     System(SystemError),
     #[error(transparent)]

@@ -8,7 +8,7 @@
 //!    ([`runtime`](urd_runtime)).
 //! 2. The data directory: its locks (`data_dir`), and whether this start may use it (`contents`).
 //! 3. The certificates (`certificates`), and the listeners for metrics, which answer probes from
-//!    now on (`early_probes`). Data of an etcd are converted then ([`takeover`]), damaged files are
+//!    now on (`early_probes`). Data of an etcd are converted then ([`in_place`]), damaged files are
 //!    repaired (`repair`), or an archive is restored (`restoring`).
 //! 4. The member's identity (`claim`). A first start finds the other members (`discovery`), and
 //!    bootstraps or joins their cluster ([`admission_io`]).
@@ -33,6 +33,7 @@ mod discovery;
 mod early_probes;
 mod error;
 mod first_flags;
+pub mod in_place;
 pub mod listeners;
 pub mod member_list;
 pub mod new_member;
@@ -41,7 +42,6 @@ mod resolver;
 mod restoring;
 mod steps;
 pub mod survivor;
-pub mod takeover;
 
 pub use self::claim::IdentityClaim;
 pub use self::error::RunError;

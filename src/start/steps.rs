@@ -24,12 +24,12 @@ use crate::context::StartContext;
 use crate::data_dir::{self, DataDir, DataDirError, MIGRATED, StoredIdentity};
 use crate::early_probes::EarlyProbes;
 use crate::error::RunError;
+use crate::in_place::ahead::LiveConversion;
+use crate::in_place::{self, LockedEtcdData};
 use crate::listeners::certificates::Certificates;
 use crate::listeners::listen::{self, Listeners, Listening};
 use crate::repair::restart::Restarter;
 use crate::repair::session::{self, RepairEnd};
-use crate::takeover::ahead::LiveConversion;
-use crate::takeover::{self, LockedEtcdData};
 use crate::{apart, contents, restoring, survivor};
 
 /// A member that is ready to be served. Its data directory is locked, but its checkpoint and log
@@ -61,7 +61,7 @@ pub type Serve<'a> = &'a dyn Fn(PreparedMember, &ServiceManager) -> Result<Membe
 /// The step that a start takes on the data directory before it reads the member's identity.
 enum DataStep<'a> {
     /// Converts the data of an etcd.
-    TakeOver(Box<LockedEtcdData<'a>>),
+    InPlace(Box<LockedEtcdData<'a>>),
     /// Fills the empty directory from `--restore-from`.
     Restore,
     /// Goes on with the empty directory, unless the member's archive shows that it had data.
@@ -76,7 +76,7 @@ impl DataStep<'_> {
     /// The reason that failed probes show during a start with this step.
     fn probe_status(&self) -> NotReady {
         match self {
-            Self::TakeOver(_) => NotReady::Other(takeover::STATUS),
+            Self::InPlace(_) => NotReady::Other(in_place::STATUS),
             Self::Restore => NotReady::Other(restoring::STATUS),
             Self::Repair(_) => NotReady::Repairing,
             Self::BeginEmpty | Self::Keep => NotReady::Other(STARTING),
@@ -189,7 +189,7 @@ fn start(
 
     // Step 3: load the certificates, open the listeners for metrics, and convert, restore or repair
     // the data.
-    let takes_over = matches!(data_step, DataStep::TakeOver(_));
+    let takes_over = matches!(data_step, DataStep::InPlace(_));
     let is_first_start = matches!(data_step, DataStep::Restore | DataStep::BeginEmpty);
     let certificates = Certificates::load(config, is_first_start)?;
     let migration_client = migration_client(config)?;
@@ -212,7 +212,7 @@ fn start(
     let try_ports = || Listeners::open(config, &certificates, stop).map(drop);
     let mut expects_data = false;
     match data_step {
-        DataStep::TakeOver(etcd_data) => {
+        DataStep::InPlace(etcd_data) => {
             try_ports()?;
             etcd_data.run(converted_data, stop)?;
             contents::prepare(config, &mut data_dir)?;
@@ -302,9 +302,9 @@ fn open_data_dir<'a>(
     let mut data_dir = lock_data_dir(config, stop)?;
     apart::check(config)?;
     // A killed process may have left a take-over from etcd, or a revert to it, half done.
-    takeover::finish_interrupted(config)?;
+    in_place::finish_interrupted(config)?;
     if contents::is_of_etcd(config, &data_dir) {
-        return Ok((data_dir, DataStep::TakeOver(Box::new(LockedEtcdData::open(config, stop)?))));
+        return Ok((data_dir, DataStep::InPlace(Box::new(LockedEtcdData::open(config, stop)?))));
     }
     contents::prepare(config, &mut data_dir)?;
     let step = match data_dir.stored_identity()? {

@@ -14,8 +14,8 @@ use urd_store::members::has_run;
 use super::decision::{Advice, Decider, Initiative, Observation, ObservedMember, needs_survey};
 use super::peers;
 use super::session::{CarrierSession, ClusterKeys, LocalReport, client_endpoints};
+use crate::in_place::last_switch::LastSwitch;
 use crate::member_list::peer_urls;
-use crate::takeover::last_switch::LastSwitch;
 
 /// The pause between two rounds, and the one while the member waits for the others to be prepared.
 const INTERVAL: Duration = Duration::from_secs(1);

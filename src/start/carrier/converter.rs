@@ -14,9 +14,9 @@ use super::checks;
 use super::child::RunningEtcd;
 use super::session::LocalReport;
 use crate::data_dir::free_bytes;
-use crate::takeover::ahead::{ConversionProgress, LiveConversion};
-use crate::takeover::last_switch::LastSwitch;
-use crate::takeover::{self, TakeoverError};
+use crate::in_place::ahead::{ConversionProgress, LiveConversion};
+use crate::in_place::last_switch::LastSwitch;
+use crate::in_place::{self, InPlaceError};
 
 /// Interval at which the facts are read.
 const FACTS_INTERVAL: Duration = Duration::from_secs(1);
@@ -100,7 +100,7 @@ impl<'a> Converter<'a> {
         self.convert_piece(facts.owner, is_switch_ordered).unwrap_or_else(|error| {
             self.conversion = None;
             let check_name =
-                if matches!(error, TakeoverError::NoSpace { .. }) { "space" } else { "data" };
+                if matches!(error, InPlaceError::NoSpace { .. }) { "space" } else { "data" };
             self.record_failure(check_name, error.to_string(), RETRY_AFTER);
             ConversionProgress::Idle
         })
@@ -124,7 +124,7 @@ impl<'a> Converter<'a> {
         // once.
         let owner = match &self.etcd_facts {
             Some(facts) => facts.owner,
-            None => match takeover::etcd_ids(self.config) {
+            None => match in_place::etcd_ids(self.config) {
                 Some(owner) => owner,
                 None => return,
             },
@@ -152,7 +152,7 @@ impl<'a> Converter<'a> {
         &mut self,
         owner: Owner,
         is_switch_ordered: bool,
-    ) -> Result<ConversionProgress, TakeoverError> {
+    ) -> Result<ConversionProgress, InPlaceError> {
         let conversion = match self.conversion.take() {
             Some(conversion) => conversion,
             None => LiveConversion::begin(self.config, owner)?,

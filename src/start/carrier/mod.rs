@@ -15,7 +15,7 @@
 //!
 //! # Why it is safe
 //!
-//! The switch of each member is a [take-over](super::takeover) or a revert, which is safe at any
+//! The switch of each member is a [take-over](super::in_place) or a revert, which is safe at any
 //! time and in any order. The steps above only make the pause short.
 //!
 //! `decision` has the rules, also for members that are late.
@@ -51,7 +51,7 @@ use self::setup::CarrierSetup;
 use self::with_etcd::EtcdEnd;
 use crate::data_dir::{DataDir, has_log};
 use crate::error::RunError;
-use crate::{apart, contents, steps, takeover};
+use crate::{apart, contents, in_place, steps};
 
 /// The name of the carried etcd, beside this binary.
 const CARRIED_ETCD_NAME: &str = "carried-etcd";
@@ -136,7 +136,7 @@ impl Carrier {
             config.data_dir = format!("{}.etcd", config.name).into();
         }
         let data_dir = steps::lock_data_dir(config, stop)?;
-        takeover::finish_interrupted(config)?;
+        in_place::finish_interrupted(config)?;
         // A new etcd would delete a log of Urd that it finds in its way.
         let has_files_of_urd = data_dir.old_layout().is_some()
             || config.state_dir().exists()

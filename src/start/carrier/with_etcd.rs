@@ -18,8 +18,8 @@ use super::decision::{Advice, Initiative, Reason};
 use super::members::MemberList;
 use super::session::LocalReport;
 use super::setup::{CarrierError, CarrierSetup};
-use crate::takeover::ahead::{ConversionProgress, LiveConversion};
-use crate::{apart, takeover};
+use crate::in_place::ahead::{ConversionProgress, LiveConversion};
+use crate::{apart, in_place};
 
 /// Interval at which certificates are checked again after they have passed.
 const CERTIFICATES_INTERVAL: Duration = Duration::from_secs(600);
@@ -44,7 +44,7 @@ pub(super) fn run(
 ) -> Result<EtcdEnd, CarrierError> {
     let config = &setup.config;
     let etcd_error = |source| CarrierError::Etcd { path: setup.etcd.path.clone(), source };
-    let (members, log_check) = match takeover::members_of_etcd(config, stop) {
+    let (members, log_check) = match in_place::members_of_etcd(config, stop) {
         Ok(members) => (members, Ok("Urd can replay it".to_owned())),
         Err(error) => (Vec::new(), Err(error.to_string())),
     };
@@ -72,7 +72,7 @@ pub(super) fn run(
     let run_agent = {
         let config = config.clone();
         let shared = Arc::clone(&shared);
-        let delay = config.takeover.after.filter(|_| !takeover::has_run_urd(&config));
+        let delay = config.takeover.after.filter(|_| !in_place::has_run_urd(&config));
         let agent = Agent::new(&config, delay.map(Initiative::TakeOverAfter));
         move || advise(&config, agent, MemberList::new(members), &shared)
     };

@@ -18,7 +18,7 @@ use super::decision::{Advice, Initiative};
 use super::etcd_size::{EtcdSize, Measurement};
 use super::session::LocalReport;
 use super::setup::CarrierSetup;
-use crate::takeover::revert::{self, Revert, RevertOptions, RevertedMember};
+use crate::in_place::revert::{self, Revert, RevertOptions, RevertedMember};
 use crate::{apart, steps};
 
 /// The text that failed probes show while the data are converted back.

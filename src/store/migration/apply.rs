@@ -17,7 +17,7 @@ use super::staging::{accept_changes, drop_staged_parts};
 use super::{
     Begin, Change, Clear, End, Finish, Hold, Leases, MigratedCompaction, MigrationRecord,
     MigrationRequest, Phase, Release, SetPhase, Source, SourceSnapshot, StandbyFailover, Step,
-    TakeOver, UnwrittenChanges, checked_revision, next_copy,
+    Succession, UnwrittenChanges, checked_revision, next_copy,
 };
 use crate::auth;
 use crate::compactions::Compactions;
@@ -121,7 +121,7 @@ impl Migrator<'_> {
             Step::SwitchOwner(_) if migration.switch_owner != 0 => {}
             Step::SwitchOwner(owner) => migration.switch_owner = *owner,
             Step::Diverged(divergence) => migration.divergence = *divergence,
-            Step::TakeOver(request) => return self.take_over(&mut migration, *request),
+            Step::Succession(request) => return self.succeed_source(&mut migration, *request),
             Step::Finish(request) => return self.finish_migration(&migration, *request),
             Step::Failover(request) => return self.fail_over(&mut migration, *request),
         }
@@ -181,10 +181,10 @@ impl Migrator<'_> {
     }
 
     /// Ends the migration, and begins a new timeline unless neither cluster has a history.
-    fn take_over(
+    fn succeed_source(
         &mut self,
         migration: &mut MigrationRecord,
-        request: TakeOver,
+        request: Succession,
     ) -> Result<(), RequestFailure> {
         if request.undone_switches.is_some_and(|count| count != migration.undone_switches) {
             return Err(Rejected::MigrationMismatch.into());

@@ -16,7 +16,7 @@
 //! Release: held leases may expire.
 //! Failover -> instead of Finish, if the source is lost: the revision is raised, and no lease is held.
 //! Source: the history of a source that is Urd (`source`).
-//! TakeOver -> Finish or Failover, and a new timeline begins.
+//! Succession -> Finish or Failover, and a new timeline begins.
 //! ```
 //!
 //! **Progress** is a record in the tables ([`MigrationRecord`]), so it always matches the data.
@@ -181,7 +181,7 @@ pub enum Step {
     Source(Source),
     /// Ends the migration, and begins a new timeline.
     #[prost(message, tag = "15")]
-    TakeOver(TakeOver),
+    Succession(Succession),
     /// Sets [`MigrationRecord::switch_owner`] unless it is set.
     #[prost(uint32, tag = "16")]
     SwitchOwner(u32),
@@ -480,7 +480,7 @@ pub struct StandbyFailover {
 /// The end of a migration together with a new timeline: both happen, or neither. The timeline's
 /// origin and parent are the [`Source`]'s if that is recorded, and otherwise this cluster's.
 #[derive(Clone, Copy, PartialEq, prost::Message)]
-pub struct TakeOver {
+pub struct Succession {
     /// The new timeline, which the proposer has drawn at random.
     #[prost(fixed64, tag = "1")]
     pub timeline: u64,

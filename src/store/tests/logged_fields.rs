@@ -157,7 +157,7 @@ fn a_new_field_in_an_internal_message_needs_a_cluster_version() {
     assert_fields::<migration::Settled>(&[]);
     assert_fields::<migration::Finish>(&[1, 2]);
     assert_fields::<migration::StandbyFailover>(&[1, 2]);
-    assert_fields::<migration::TakeOver>(&[1, 2, 3, 4]);
+    assert_fields::<migration::Succession>(&[1, 2, 3, 4]);
     assert_fields::<migration::Release>(&[1, 2]);
     assert_fields::<migration::Source>(&[1, 2]);
     assert_fields::<migration::StagedStep>(&[1, 2, 3]);

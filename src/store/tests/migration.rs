@@ -16,7 +16,7 @@ use crate::history::Identify;
 use crate::migration::{
     Begin, Change, Changes, Clear, Copied, End, Finish, Leases, MigratedCompaction, MigratedLease,
     MigratedUsers, MigrationRequest, Phase, Release, SetPhase, Settled, Source, SourceSnapshot,
-    StagedStep, StandbyFailover, Step, TakeOver,
+    StagedStep, StandbyFailover, Step, Succession,
 };
 use crate::record::LiveKeyValue;
 use crate::{CommandOutcome, View, auth, validate};
@@ -420,8 +420,8 @@ fn standby(own: &ClusterHistory) -> Feed {
     copy
 }
 
-fn take_over(end: End) -> Command {
-    step(Step::TakeOver(TakeOver { timeline: 9, end: Some(end), undone_switches: None }))
+fn succeed_source(end: End) -> Command {
+    step(Step::Succession(Succession { timeline: 9, end: Some(end), undone_switches: None }))
 }
 
 #[test]
@@ -440,7 +440,7 @@ fn a_take_over_branches_from_the_source_or_changes_nothing() {
     }
     ok(copy.apply(&step(Step::Source(Source::new(&source, Index(50))))));
     assert_sound(&copy.view());
-    let lost = |revision| take_over(End::Failover(StandbyFailover { revision, raised: 100 }));
+    let lost = |revision| succeed_source(End::Failover(StandbyFailover { revision, raised: 100 }));
     assert_eq!(copy.apply(&lost(1)), Err(Rejected::MigrationMismatch));
     assert_eq!(copy.view().members().history(), Some(&own));
 
@@ -460,7 +460,7 @@ fn a_take_over_from_etcd_branches_from_the_own_timeline() {
     ok(copy.apply(&set_phase(Phase::Switching)));
     ok(copy.apply(&step(Step::Settled(Settled {}))));
     let expected = own.branch(Timeline(9), copy.store.applied(), Revision(2));
-    ok(copy.apply(&take_over(End::Finish(Finish { revision: 2, holds_leases: false }))));
+    ok(copy.apply(&succeed_source(End::Finish(Finish { revision: 2, holds_leases: false }))));
     assert_eq!(copy.view().members().history(), Some(&expected));
     copy.finish();
 }
@@ -553,8 +553,9 @@ fn an_undo_fails_a_switch_even_before_that_has_set_its_phase() {
     }
     ok(copy.apply(&step(Step::Settled(Settled {}))));
     let end = Some(End::Finish(Finish { revision: 2, holds_leases: true }));
-    let finish =
-        |count| step(Step::TakeOver(TakeOver { timeline: 9, end, undone_switches: Some(count) }));
+    let finish = |count| {
+        step(Step::Succession(Succession { timeline: 9, end, undone_switches: Some(count) }))
+    };
     assert_eq!(copy.apply(&finish(0)), Err(Rejected::MigrationMismatch));
     ok(copy.apply(&finish(1)));
 }

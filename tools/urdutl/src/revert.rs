@@ -3,7 +3,7 @@
 use std::io::Write;
 
 use urd_start::data_dir::DataDir;
-use urd_start::takeover::revert::{self, Revert, RevertError, RevertOptions};
+use urd_start::in_place::revert::{self, Revert, RevertError, RevertOptions};
 
 use crate::failure::{Failure, complain};
 use crate::member::{Directories, OfflineMember};

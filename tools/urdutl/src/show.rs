@@ -132,7 +132,7 @@ fn migration_text(request: &migration::MigrationRequest) -> String {
             let history = request.history().map(|history| history.to_string()).unwrap_or_default();
             format!("copy source {history} index={}", request.index())
         }
-        Step::TakeOver(request) => {
+        Step::Succession(request) => {
             // A take-over is a `Finish` or `Failover` step together with a new timeline.
             let end =
                 migration_text(&migration::MigrationRequest { step: request.end.map(Step::from) });

@@ -108,7 +108,7 @@ fn newest_history(
 fn changes_history(command: &Command) -> bool {
     match command {
         Command::Identify(request) => request.next_history().is_some(),
-        Command::Migration(request) => matches!(request.step, Some(Step::TakeOver(_))),
+        Command::Migration(request) => matches!(request.step, Some(Step::Succession(_))),
         _ => false,
     }
 }

@@ -18,7 +18,7 @@ use super::common::{
     ASK_TIMEOUT, NO_CLIENT, newest_etcd_revision, precondition_error, why_incomplete,
     within_ask_timeout,
 };
-use super::switch::{propose_step, take_over};
+use super::switch::{propose_step, succeed_source};
 use crate::migration::leases;
 use crate::node::{LogAccess, fail_if_damaged, linearizable};
 
@@ -54,8 +54,12 @@ pub(super) async fn finish<N: LogAccess>(
     };
     checks.extend(limit_placeholders(node, request.dry_run).await?);
     if !request.dry_run {
-        take_over(node, End::Failover(StandbyFailover { revision, raised: raised_revision }), None)
-            .await?;
+        succeed_source(
+            node,
+            End::Failover(StandbyFailover { revision, raised: raised_revision }),
+            None,
+        )
+        .await?;
         node.state().migration.wait_for(|progress| progress.phase.is_none()).await;
         tracing::warn!(
             revision,

@@ -32,7 +32,7 @@ use urd_proto::urdpb::{Check, FinishRequest, FinishResponse};
 use urd_rpc::reply::response_to;
 use urd_rpc::status::Status;
 use urd_store::command::CommandKind;
-use urd_store::migration::{End, Finish, MigrationRequest, Phase, SetPhase, Step, TakeOver};
+use urd_store::migration::{End, Finish, MigrationRequest, Phase, SetPhase, Step, Succession};
 
 use super::alarms;
 use super::checks::{compare_hashes, named_check, run_checks};
@@ -255,7 +255,7 @@ async fn switch<N: LogAccess + MaintenanceAccess>(
     unblocked.confirm(node, client).await?;
     check_writes_stopped(client, attempt_id).await?;
     (response.revision, response.hash) = (revision.0, hash);
-    take_over(
+    succeed_source(
         node,
         End::Finish(Finish { revision: revision.0, holds_leases: true }),
         undone_switches,
@@ -335,13 +335,14 @@ pub(super) async fn set_phase<N: LogAccess>(node: &Rc<N>, phase: Phase) -> Resul
 }
 
 /// Ends the migration, and begins a new timeline in the same entry.
-pub(super) async fn take_over<N: LogAccess>(
+pub(super) async fn succeed_source<N: LogAccess>(
     node: &Rc<N>,
     end: End,
     undone_switches: Option<u32>,
 ) -> Result<(), Status> {
     let Timeline(timeline) = Timeline::from_random(node.random_number());
-    propose_step(node, Step::TakeOver(TakeOver { timeline, end: Some(end), undone_switches })).await
+    propose_step(node, Step::Succession(Succession { timeline, end: Some(end), undone_switches }))
+        .await
 }
 
 /// Returns once this member has applied the step.

@@ -13,7 +13,7 @@ mod operator_progress;
 mod repairs;
 mod restarts;
 mod route;
-mod take_over;
+mod with_standbys;
 
 use std::collections::BTreeMap;
 use std::rc::Rc;

@@ -40,7 +40,7 @@
 //! responses in parts, and [`probes`] read leases and v2's keys, and log in.
 //!
 //! Half of the seeds have a [`Sequel`]: a restore from a backup, an inspection of the stopped
-//! members' files, or a migration of the data to standby clusters (`cluster/take_over`).
+//! members' files, or a migration of the data to standby clusters (`cluster/with_standbys`).
 //! Each copy must have the changes that its original has published (`contents`).
 //!
 //! One seed in eight ends with a second, small cluster, whose clients compete for a lock

@@ -88,8 +88,8 @@ use urd_system::clock::unix_nanoseconds;
 use urd_system::stop::Stop;
 
 use self::ahead::LiveConversion;
-pub use self::error::TakeoverError;
-use self::files::TakeOverPaths;
+pub use self::error::InPlaceError;
+use self::files::InPlacePaths;
 use self::last_switch::LastSwitch;
 use self::raft_end::RaftEnd;
 use crate::admission_io::disk_file;
@@ -108,17 +108,17 @@ const RESERVED_BYTES: u64 = 16 << 20;
 /// Finishes moving files if a process was killed while it swapped etcd's for Urd's, or swapped them
 /// back (`urdutl revert`).
 pub(super) fn finish_interrupted(config: &Config) -> Result<(), DataDirError> {
-    TakeOverPaths::of(config).finish_interrupted()
+    InPlacePaths::of(config).finish_interrupted()
 }
 
 pub(super) fn has_run_urd(config: &Config) -> bool {
-    TakeOverPaths::of(config).has_run_urd()
+    InPlacePaths::of(config).has_run_urd()
 }
 
 /// The members of a stopped etcd, or none before its first start. Fails if a take-over would refuse
 /// its log. Changes no file.
 pub(super) fn members_of_etcd(config: &Config, stop: &Stop) -> Result<Vec<Member>, RunError> {
-    let paths = TakeOverPaths::of(config);
+    let paths = InPlacePaths::of(config);
     if !etcd_paths::database(&config.data_dir).exists() || !etcd_paths::has_log(&paths.etcd_log()) {
         return Ok(Vec::new());
     }
@@ -126,7 +126,7 @@ pub(super) fn members_of_etcd(config: &Config, stop: &Stop) -> Result<Vec<Member
     let _locked = LockedEtcdData::open(config, stop)?;
     let members = EtcdFiles::open_lazily(&config.data_dir, Some(&paths.etcd_log()))
         .and_then(|source| source.members(&replay_settings(config)))
-        .map_err(TakeoverError::from)?;
+        .map_err(InPlaceError::from)?;
     Ok(members.iter().cloned().collect())
 }
 
@@ -141,13 +141,13 @@ fn replay_settings(config: &Config) -> ReplaySettings {
 
 /// The ids in the log of an etcd that may run. `None` if it has not written them yet.
 pub(super) fn etcd_ids(config: &Config) -> Option<Owner> {
-    EtcdLog::owner(&TakeOverPaths::of(config).etcd_log())
+    EtcdLog::owner(&InPlacePaths::of(config).etcd_log())
 }
 
 /// The data of a stopped etcd, locked so that no etcd can start on them during their conversion.
 pub(super) struct LockedEtcdData<'a> {
     config: &'a Config,
-    paths: TakeOverPaths,
+    paths: InPlacePaths,
     /// etcd's open database. Its file lock keeps etcd from starting.
     database: Database,
 }
@@ -156,10 +156,10 @@ impl<'a> LockedEtcdData<'a> {
     /// Locks etcd's database. If an etcd still holds the lock, waits for a while, since that etcd
     /// may be shutting down.
     pub(super) fn open(config: &'a Config, stop: &Stop) -> Result<Self, RunError> {
-        let paths = TakeOverPaths::of(config);
+        let paths = InPlacePaths::of(config);
         let path = etcd_paths::database(&config.data_dir);
         if !path.exists() {
-            return Err(TakeoverError::NoDatabase { path, log: paths.etcd_log() }.into());
+            return Err(InPlaceError::NoDatabase { path, log: paths.etcd_log() }.into());
         }
         // Refuse a directory that has both Urd's log and etcd's data.
         let default_log = urd_config::log_dir(&config.data_dir, None);
@@ -181,9 +181,9 @@ impl<'a> LockedEtcdData<'a> {
         match stop.retry(limits::LOCK_TIMEOUT, || Database::open_lazily(&path), should_retry)? {
             Ok(database) => Ok(Self { config, paths, database }),
             Err(EtcdFileError::InUse) => {
-                Err(TakeoverError::EtcdRuns(config.data_dir.clone()).into())
+                Err(InPlaceError::EtcdRuns(config.data_dir.clone()).into())
             }
-            Err(source) => Err(TakeoverError::from(ImportError::database(&path, source)).into()),
+            Err(source) => Err(InPlaceError::from(ImportError::database(&path, source)).into()),
         }
     }
 
@@ -218,7 +218,7 @@ impl<'a> LockedEtcdData<'a> {
         &self,
         converted_data: Option<LiveConversion>,
         stop: &Stop,
-    ) -> Result<(), TakeoverError> {
+    ) -> Result<(), InPlaceError> {
         // `open` reads the whole database, which is needless if most of it is converted already.
         let open = if converted_data.is_some() { EtcdFiles::open_lazily } else { EtcdFiles::open };
         let source = open(&self.config.data_dir, Some(&self.paths.etcd_log()))?;
@@ -232,7 +232,7 @@ impl<'a> LockedEtcdData<'a> {
         let (_, last_entry) = source.end()?;
         let own_id = MemberId(source.log.owner.member);
         if own_id == MemberId(0) {
-            return Err(TakeoverError::NoOwner(self.paths.etcd_log()));
+            return Err(InPlaceError::NoOwner(self.paths.etcd_log()));
         }
         if source.is_unused_restore()? {
             return self.adopt_restore(&source, stop);
@@ -297,7 +297,7 @@ impl<'a> LockedEtcdData<'a> {
     }
 
     /// Builds the member that Urd's own restore would have made, with etcd's ids and members.
-    fn adopt_restore(&self, source: &EtcdFiles, stop: &Stop) -> Result<(), TakeoverError> {
+    fn adopt_restore(&self, source: &EtcdFiles, stop: &Stop) -> Result<(), InPlaceError> {
         let members = source.members(&replay_settings(self.config))?;
         let initial_members = members.iter().map(|member| InitialMember {
             id: member.id,
@@ -318,7 +318,7 @@ impl<'a> LockedEtcdData<'a> {
         source: &EtcdFiles,
         initial_members: Vec<InitialMember>,
         stop: &Stop,
-    ) -> Result<(NewMember, Store), TakeoverError> {
+    ) -> Result<(NewMember, Store), InPlaceError> {
         let member = self.paths.begin_building(source.log.owner, initial_members)?;
         let usable_bytes = self.usable_bytes()?;
         let store = member.build(|checkpoint_if_full| {
@@ -349,7 +349,7 @@ impl<'a> LockedEtcdData<'a> {
         end: &RaftEnd,
         member: &NewMember,
         store: &mut Store,
-    ) -> Result<(), TakeoverError> {
+    ) -> Result<(), InPlaceError> {
         let Some(mut record) = end.former_directory_identity(&self.paths.reverted_urd_dir())?
         else {
             return Ok(());
@@ -363,11 +363,11 @@ impl<'a> LockedEtcdData<'a> {
 
     /// Free disk space that the conversion of etcd's data may fill. The space that it needs cannot
     /// be checked in advance, because etcd's database file may consist mostly of free pages.
-    fn usable_bytes(&self) -> Result<u64, TakeoverError> {
+    fn usable_bytes(&self) -> Result<u64, InPlaceError> {
         let log = self.config.log_dir();
         let log_bytes = u64::from(limits::SEGMENT_BYTES) + RESERVED_BYTES;
         if self.is_log_on_other_device() && free_bytes(&log) < log_bytes {
-            return Err(TakeoverError::NoSpace {
+            return Err(InPlaceError::NoSpace {
                 free: free_bytes(&log),
                 path: log,
                 needed: log_bytes,
@@ -390,7 +390,7 @@ impl<'a> LockedEtcdData<'a> {
         log.is_some() && log != device(&self.paths.member_dir)
     }
 
-    fn no_space_error(&self) -> TakeoverError {
+    fn no_space_error(&self) -> InPlaceError {
         // Remove the incomplete store first, so that its space counts as free.
         self.paths.remove_partial_conversion().ok();
         let path = self.paths.member_dir.clone();
@@ -398,7 +398,7 @@ impl<'a> LockedEtcdData<'a> {
         let needed = self.database.database_bytes() + self.reserved_bytes();
         // With many small keys, Urd's files are larger than etcd's database. Never report a
         // `needed` that would fit in `free`.
-        TakeoverError::NoSpace { path, free, needed: needed.max(free + self.reserved_bytes()) }
+        InPlaceError::NoSpace { path, free, needed: needed.max(free + self.reserved_bytes()) }
     }
 }
 
@@ -410,7 +410,7 @@ fn record_lineage(
     member: &NewMember,
     last_etcd_entry: Option<LastEtcdEntry>,
     was_reverted: bool,
-) -> Result<(), TakeoverError> {
+) -> Result<(), InPlaceError> {
     let taken = Taken::read(&source.database)
         .map_err(|error| ImportError::database(&source.path, error))?;
     let mut encounters =

@@ -40,13 +40,13 @@ const REVERTED_URD_DIR: &str = "urd.reverted";
 const HAS_RUN_URD_FILE: &str = ".has-run-urd";
 
 /// The paths in a data directory between which etcd's and Urd's files are moved.
-pub(super) struct TakeOverPaths {
+pub(super) struct InPlacePaths {
     pub(super) data_dir: PathBuf,
     pub(super) member_dir: PathBuf,
     wal_dir: Option<PathBuf>,
 }
 
-impl TakeOverPaths {
+impl InPlacePaths {
     pub(super) fn new(data_dir: &Path, wal_dir: Option<&Path>) -> Self {
         let member_dir = data_dir.join(MEMBER);
         let wal_dir = wal_dir.map(Path::to_owned);
@@ -121,7 +121,7 @@ impl TakeOverPaths {
             && self.kept_etcd_dir().join("snap").exists()
         {
             tracing::info!("completing an interrupted takeover of etcd's data");
-            return self.finish_takeover();
+            return self.finish_in_place();
         }
         Ok(())
     }
@@ -167,7 +167,7 @@ impl TakeOverPaths {
     /// 1. Urd's new log moves into Urd's new state directory, so that one rename moves both.
     /// 2. That state directory moves from `.takeover`, where it was built, to `urd.new`.
     /// 3. etcd's `snap` moves to `etcd/snap`.
-    /// 4. `finish_takeover` moves etcd's log aside too, and `urd.new` to the place of the state
+    /// 4. `finish_in_place` moves etcd's log aside too, and `urd.new` to the place of the state
     ///    directory.
     pub(super) fn switch_to_urd(&self) -> Result<(), DataDirError> {
         // First remove the leftovers of an earlier take-over. If this one is interrupted, the next
@@ -184,11 +184,11 @@ impl TakeOverPaths {
         rename(&state_in_build, &self.member_dir.join(BUILT_STATE_DIR))?;
         // This rename decides the take-over: after a kill, the next start completes it.
         rename(&self.snap_dir(), &self.kept_etcd_dir().join("snap"))?;
-        self.finish_takeover()
+        self.finish_in_place()
     }
 
     /// The steps after the deciding rename: moves etcd's log aside too, and Urd's files into place.
-    fn finish_takeover(&self) -> Result<(), DataDirError> {
+    fn finish_in_place(&self) -> Result<(), DataDirError> {
         replace(&self.member_dir, HAS_RUN_URD_FILE, &[])?;
         etcd_paths::block_etcd(&self.data_dir)?;
         let default_log = self.default_log();

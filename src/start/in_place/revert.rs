@@ -26,7 +26,7 @@ use urd_store::{Damage, Store};
 use urd_wal::Offline;
 use urd_wal::disk::read_only::ReadOnlyDisk;
 
-use super::files::TakeOverPaths;
+use super::files::InPlacePaths;
 use super::last_switch::LastSwitch;
 use super::raft_end::RaftEnd;
 use crate::admission_io::disk_file;
@@ -132,13 +132,13 @@ pub struct RevertOptions {
 
 /// A data directory whose member goes back from Urd to etcd. The caller has locked it.
 pub struct Revert {
-    paths: TakeOverPaths,
+    paths: InPlacePaths,
 }
 
 impl Revert {
     #[must_use]
     pub fn new(data_dir: &Path, wal_dir: Option<&Path>) -> Self {
-        Self { paths: TakeOverPaths::new(data_dir, wal_dir) }
+        Self { paths: InPlacePaths::new(data_dir, wal_dir) }
     }
 
     /// Completes an interrupted conversion between etcd's and Urd's files. Returns whether the data

@@ -12,7 +12,7 @@ use crate::new_member::error::NewMemberError;
 const MEGABYTE: u64 = 1_000_000;
 
 #[derive(Debug, Error)]
-pub enum TakeoverError {
+pub enum InPlaceError {
     #[error(
         "etcd is still running on the data directory {0}: stop it, and start again. Nothing was changed"
     )]
@@ -52,7 +52,7 @@ pub enum TakeoverError {
     Write(Box<NewMemberError>),
 }
 
-impl From<ImportError> for TakeoverError {
+impl From<ImportError> for InPlaceError {
     fn from(error: ImportError) -> Self {
         match error {
             ImportError::NoLog(path) => Self::NoLog(path),
@@ -64,19 +64,19 @@ impl From<ImportError> for TakeoverError {
     }
 }
 
-impl From<NewMemberError> for TakeoverError {
+impl From<NewMemberError> for InPlaceError {
     fn from(error: NewMemberError) -> Self {
         Self::Write(Box::new(error))
     }
 }
 
-impl From<DataDirError> for TakeoverError {
+impl From<DataDirError> for InPlaceError {
     fn from(error: DataDirError) -> Self {
         NewMemberError::from(error).into()
     }
 }
 
-impl From<Box<Damage>> for TakeoverError {
+impl From<Box<Damage>> for InPlaceError {
     fn from(damage: Box<Damage>) -> Self {
         NewMemberError::from(damage).into()
     }

@@ -19,8 +19,8 @@ use urd_store::Store;
 use urd_store::load::Orphans;
 use urd_wal::disk::plain::PlainDisk;
 
-use super::error::TakeoverError;
-use super::files::TakeOverPaths;
+use super::error::InPlaceError;
+use super::files::InPlacePaths;
 use crate::data_dir::{etcd_paths, free_bytes};
 use crate::new_member::{NewMember, NewMemberError};
 
@@ -41,7 +41,7 @@ const RESERVED_BYTES: u64 = 256 << 20;
 
 /// The converted keys of an etcd that runs.
 pub struct LiveConversion {
-    paths: TakeOverPaths,
+    paths: InPlacePaths,
     owner: Owner,
     new_member: NewMember,
     disk: PlainDisk,
@@ -65,17 +65,17 @@ pub enum ConversionProgress {
 }
 
 impl LiveConversion {
-    pub fn begin(config: &Config, owner: Owner) -> Result<Self, TakeoverError> {
-        Self::begin_with(TakeOverPaths::of(config), owner, Orphans::default())
+    pub fn begin(config: &Config, owner: Owner) -> Result<Self, InPlaceError> {
+        Self::begin_with(InPlacePaths::of(config), owner, Orphans::default())
     }
 
     /// `orphans` are the keys that an earlier attempt found to reference a missing lease. They are
     /// converted without one.
     fn begin_with(
-        paths: TakeOverPaths,
+        paths: InPlacePaths,
         owner: Owner,
         orphans: Orphans,
-    ) -> Result<Self, TakeoverError> {
+    ) -> Result<Self, InPlaceError> {
         let new_member = paths.begin_building(owner, Vec::new())?;
         Ok(Self {
             disk: new_member.disk()?,
@@ -102,7 +102,7 @@ impl LiveConversion {
     }
 
     /// Converts the next changes. Starts over if a compaction has outdated the conversion.
-    pub fn step(mut self) -> Result<(Self, ConversionProgress), TakeoverError> {
+    pub fn step(mut self) -> Result<(Self, ConversionProgress), InPlaceError> {
         match self.add_piece() {
             Ok(progress) => Ok((self, progress)),
             Err(ConversionFailure::Invalid(error)) => {
@@ -154,7 +154,7 @@ impl LiveConversion {
 
     /// Runs the storage engine's next checkpoint, merge or compaction, if one is due. Only
     /// checkpoints run unless `may_merge`.
-    pub fn run_job(&mut self, may_merge: bool) -> Result<ConversionProgress, TakeoverError> {
+    pub fn run_job(&mut self, may_merge: bool) -> Result<ConversionProgress, InPlaceError> {
         let path = self.paths.member_dir.clone();
         // The running etcd shares the disk, so the conversion fails before it takes the space that
         // etcd needs.
@@ -164,7 +164,7 @@ impl LiveConversion {
             // The files of the failed conversion are removed, so their space counts as free in the
             // error.
             let free = free + self.conversion.engine().statistics().bytes;
-            return Err(TakeoverError::NoSpace {
+            return Err(InPlaceError::NoSpace {
                 path,
                 free,
                 // Urd's files are estimated at the size of etcd's database, but at least at `free`,
@@ -190,7 +190,7 @@ impl LiveConversion {
 
     /// Removes the large files that earlier switches between etcd and Urd have kept. Doing so while
     /// etcd still serves shortens the next switch.
-    pub fn remove_files_of_earlier_switch(&self) -> Result<(), TakeoverError> {
+    pub fn remove_files_of_earlier_switch(&self) -> Result<(), InPlaceError> {
         Ok(self.paths.remove_files_of_earlier_switch()?)
     }
 
