@@ -246,6 +246,11 @@ impl<D: Disk, P, R> Driver<D, P, R> {
             );
         }
         self.update_election_timeout();
+        let is_leader_silent =
+            u64::from(self.node.silent_ticks()) >= self.clock.read_timeout_ticks / 2;
+        if is_leader_silent || self.node.leader().is_none() {
+            self.mark_log_late();
+        }
         let Clock { now_tick, request_timeout_ticks, read_timeout_ticks, .. } = &mut self.clock;
         *now_tick += 1;
         let expired_proposals =
@@ -265,6 +270,14 @@ impl<D: Disk, P, R> Driver<D, P, R> {
     /// Reports that the process has not run for an election timeout.
     pub(crate) fn report_pause(&mut self) {
         self.clock.resuming_until_tick = self.clock.now_tick + self.clock.read_timeout_ticks;
+        self.mark_log_late();
+    }
+
+    /// While a follower hears nothing, the others may commit the entries that it already has.
+    fn mark_log_late(&mut self) {
+        if self.node.raw.raft.state != raft::StateRole::Leader {
+            self.state.mark_late(self.node.last_index());
+        }
     }
 
     /// Handles a message of another member.
