@@ -12,6 +12,18 @@ use urd_wal::disk::Disk;
 use crate::waiters::MemberDriver;
 use crate::world::World;
 
+/// Whether the log must wait for its id. After a revert, an absent member may know the former id,
+/// and a new one would lock it out.
+pub(super) fn awaits_former_id(world: &impl World, own_id: MemberId, members: &Members) -> bool {
+    let is_absent = |member: &Member| {
+        has_run(member) && member.id != own_id.0 && world.connection(MemberId(member.id)).is_none()
+    };
+    members.log().is_none()
+        && world.knows_of_revert()
+        && world.known_log_id().is_none()
+        && members.iter().any(is_absent)
+}
+
 /// Proposes what the store does not record yet, one entry at a time.
 #[derive(Debug, Default)]
 pub(super) struct IdRecorder {
@@ -29,7 +41,6 @@ impl IdRecorder {
     pub(super) fn propose_missing_ids(
         &mut self,
         world: &impl World,
-        own_id: MemberId,
         driver: &mut MemberDriver<impl Disk>,
     ) {
         let term = driver.node().term();
@@ -39,19 +50,16 @@ impl IdRecorder {
         if !driver.node().leads() || self.last_proposed.is_some_and(is_pending) {
             return;
         }
-        let Some(request) = self.request_for_missing_ids(world, own_id, driver.members()) else {
-            return;
-        };
+        let Some(request) = self.request_for_missing_ids(world, driver.members()) else { return };
         if let Ok(index) = driver.propose_untracked(&Command::Identify(request)) {
             self.last_proposed = Some((term, index));
         }
     }
 
-    /// `None` if nothing is missing, or the log must wait for its id.
+    /// `None` if nothing is missing.
     fn request_for_missing_ids(
         &mut self,
         world: &impl World,
-        own_id: MemberId,
         members: &Members,
     ) -> Option<Identify> {
         let ids = members.iter().map(|member| MemberId(member.id));
@@ -65,18 +73,6 @@ impl IdRecorder {
                 return None;
             }
             return Some(Identify::default().with_directory_ids(new_disks));
-        }
-        // After a revert, an absent member may know the log's former id. A new one would lock it out.
-        let is_absent = |member: &Member| {
-            has_run(member)
-                && member.id != own_id.0
-                && world.connection(MemberId(member.id)).is_none()
-        };
-        if world.knows_of_revert()
-            && world.known_log_id().is_none()
-            && members.iter().any(is_absent)
-        {
-            return None;
         }
         // The log has no id yet. The store may still have a history, if its data were restored from
         // a backup.

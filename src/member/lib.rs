@@ -361,8 +361,11 @@ impl<W: World> Member<W> {
     fn run_periodic_work(&mut self, now: Instant) {
         let Self { world, settings, driver, membership, upkeep, .. } = self;
         membership.fail_overdue_changes(now, world, settings);
-        membership.raise_version(now, world, settings, driver);
-        self.id_recorder.propose_missing_ids(world, settings.member, driver);
+        // The version waits too, because above 11 a leader of 0.5.0 would give the log a new id.
+        if !id_recorder::awaits_former_id(world, settings.member, driver.members()) {
+            membership.raise_version(now, world, settings, driver);
+            self.id_recorder.propose_missing_ids(world, driver);
+        }
         upkeep.limit_retention(world, driver);
         if let Some(read) = driver.read_earlier_segment() {
             world.spawn(async move { MemberEvent::EarlierSegmentRead(read.await) });
