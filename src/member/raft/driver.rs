@@ -246,11 +246,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
             );
         }
         self.update_election_timeout();
-        let is_leader_silent =
-            u64::from(self.node.silent_ticks()) >= self.clock.read_timeout_ticks / 2;
-        if is_leader_silent || self.node.leader().is_none() {
-            self.mark_log_late();
-        }
+        self.watch_for_silence();
         let Clock { now_tick, request_timeout_ticks, read_timeout_ticks, .. } = &mut self.clock;
         *now_tick += 1;
         let expired_proposals =
@@ -270,13 +266,30 @@ impl<D: Disk, P, R> Driver<D, P, R> {
     /// Reports that the process has not run for an election timeout.
     pub(crate) fn report_pause(&mut self) {
         self.clock.resuming_until_tick = self.clock.now_tick + self.clock.read_timeout_ticks;
-        self.mark_log_late();
-    }
-
-    /// While a follower hears nothing, the others may commit the entries that it already has.
-    fn mark_log_late(&mut self) {
         if self.node.raw.raft.state != raft::StateRole::Leader {
             self.state.mark_late(self.node.last_index());
+        }
+    }
+
+    /// While a follower hears nothing, the others may commit the entries that it already has, and
+    /// those that wait for a retransmission. The entries of a new leader are punctual.
+    fn watch_for_silence(&mut self) {
+        if self.node.raw.raft.state == raft::StateRole::Leader {
+            return;
+        }
+        let timeout_ticks = self.clock.read_timeout_ticks;
+        // This is the longest silence that a follower is sure to reach before it campaigns.
+        let is_silent = u64::from(self.node.silent_ticks()) + 2 >= timeout_ticks;
+        let term = self.node.raw.raft.term;
+        if self.node.leader().is_some() {
+            if !is_silent {
+                return;
+            }
+            self.clock.silent_term = term;
+        }
+        self.state.mark_late(self.node.last_index());
+        if self.clock.silent_term == term {
+            self.clock.reconnecting_until_tick = self.clock.now_tick + timeout_ticks;
         }
     }
 
@@ -306,7 +319,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
             self.removal.record_commit(Index(message.commit));
         }
         self.retention.record_heartbeat(&message);
-        let is_resuming = self.clock.now_tick < self.clock.resuming_until_tick;
+        let is_resuming = self.clock.may_have_waited(message.term);
         if let Some(index) = incoming::last_missed_request(&message, is_resuming) {
             self.state.mark_late(index);
         }

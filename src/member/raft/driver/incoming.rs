@@ -62,7 +62,7 @@ fn contradicts_committed(entry: &Entry, node: &RaftNode) -> bool {
 }
 
 /// The last entry with requests that may have been committed before `message` is handled. A follower
-/// that keeps up gets its entries earlier, unless it `is_resuming` after a pause.
+/// that keeps up gets its entries earlier, unless it `is_resuming` after a pause or a partition.
 pub(super) fn last_missed_request(message: &Message, is_resuming: bool) -> Option<Index> {
     if message.get_msg_type() != MessageType::MsgAppend {
         return None;
