@@ -149,7 +149,6 @@ pub struct Member<W: World> {
     peer_events: PeerEvents,
     commit_notices: CommitNotices,
     failure_detector: FailureDetector,
-    last_pass_at: Option<Instant>,
     health: Health,
     leader_transfers: Transfers,
 
@@ -208,7 +207,6 @@ impl<W: World> Member<W> {
             peer_events: PeerEvents::default(),
             commit_notices: CommitNotices::default(),
             failure_detector: FailureDetector::default(),
-            last_pass_at: None,
             health: Health::default(),
             leader_transfers: Transfers::default(),
             reads: Reads::default(),

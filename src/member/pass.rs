@@ -53,11 +53,7 @@ impl<W: World> Member<W> {
             return Ok(next_pass);
         }
         let pass_begun_at = self.world.now();
-        // Ticks cause several passes in half an election timeout, unless the process is paused.
-        let last_pass_at = self.last_pass_at.replace(pass_begun_at);
-        if last_pass_at.is_some_and(|at| pass_begun_at > at + self.settings.election_timeout) {
-            self.driver.report_pause();
-        }
+        // Ticks cause several passes in this time, unless the process is paused.
         let lease_time =
             self.settings.election_timeout / 2 * u32::from(self.health.can_renew_leases);
         self.leases.lessor.run_clock_for(pass_begun_at, lease_time);

@@ -104,7 +104,11 @@ impl Archiver {
             queue::WriterQueue::start("urd-archive", ARCHIVE_QUEUE_BYTES_MAX, move |records| {
                 let _end_sender: mpsc::Sender<()> = end_sender;
                 on_thread_start();
-                let queue = ArchiveQueue { records, first_needed_index: shared_needed_index };
+                let queue = ArchiveQueue {
+                    records,
+                    first_needed_index: shared_needed_index,
+                    current_at: Arc::default(),
+                };
                 ArchiverThread {
                     options,
                     settings,
@@ -114,7 +118,7 @@ impl Archiver {
                 }
                 .run(destination);
             })?;
-        let queue = ArchiveQueue { records, first_needed_index };
+        let queue = ArchiveQueue { records, first_needed_index, current_at: Arc::default() };
         Ok((Self { queue: queue.clone(), thread_ended }, queue))
     }
 

@@ -119,7 +119,7 @@ pub struct ArchivedEntry {
     pub term: Term,
     /// The entry's requests, in the encoding of [`store::command`](urd_store::command).
     pub batch: Bytes,
-    /// The member has replayed the entry, or caught up on it. Files do not store this.
+    /// The cluster may have committed the entry long before its time. Files do not store this.
     pub(super) is_late: bool,
 }
 

@@ -21,6 +21,8 @@ use super::uploader::AppliedRecord;
 const ARCHIVE_QUEUE_WAKE_BYTES: usize = 4 << 20;
 /// Bytes that an entry takes in the queue, in addition to its batch.
 const ENTRY_OVERHEAD_BYTES: usize = 128;
+/// An entry is late unless the member was known to be current within this time before it.
+const DELAY_MAX_MS: u64 = 2000;
 
 /// The queue that carries applied entries from the log shard to the archiver. Clones share it.
 #[derive(Clone)]
@@ -29,9 +31,20 @@ pub struct ArchiveQueue {
     /// Index of the first raft entry that the archiver would need after a restart. 0 means none,
     /// since no entry has index 0.
     pub(super) first_needed_index: Arc<AtomicU64>,
+    /// The member has applied all entries that were committed before this [`UtcTime`].
+    pub(super) current_at: Arc<AtomicU64>,
 }
 
 impl ArchiveQueue {
+    /// How often a member with peers should call [`Self::confirm_current`].
+    pub const CONFIRMATION_INTERVAL: Duration = Duration::from_millis(DELAY_MAX_MS / 8);
+
+    /// Records that the member has applied all entries that were committed before `time`. Only this
+    /// lets the time at which it applies an entry stand for that of the commit.
+    pub fn confirm_current(&self, time: UtcTime) {
+        self.current_at.store(time.0, Relaxed);
+    }
+
     /// The first entry that the raft log must keep, so that a crash leaves no gap in the archive.
     /// `None` if it need keep none.
     pub fn needed(&self) -> Option<Index> {
@@ -48,11 +61,16 @@ impl ArchiveQueue {
         revision: Option<Revision>,
         proposal: &[u8],
         batch: Bytes,
-        is_late: bool,
+        is_current: bool,
     ) {
+        let time = UtcTime::now();
+        if is_current {
+            self.confirm_current(time);
+        }
+        let is_late = time.0.saturating_sub(self.current_at.load(Relaxed)) > DELAY_MAX_MS;
         let queued_bytes = batch.len() + ENTRY_OVERHEAD_BYTES;
         let revision = revision.unwrap_or(UNKNOWN_REVISION);
-        let moment = Moment { index, revision, time: UtcTime::now() };
+        let moment = Moment { index, revision, time };
         let entry = AppliedRecord::new(moment, term, proposal, batch).late_if(is_late);
         self.records.push(queued_bytes, |records| records.push(entry));
     }

@@ -109,7 +109,7 @@ fn replay_log<D: Disk>(
         window.append(std::slice::from_ref(&entry));
         if entry.index <= committed.0 {
             replay::apply(store, entry.clone())?;
-            replay::report_applied_entry(store, &entry, observer, true);
+            replay::report_applied_entry(store, &entry, observer, false);
             // Keep the newest applied entries for lagging followers.
             window.shrink(store.applied(), window_entries_max, WINDOW_BYTES_MAX);
         }
@@ -188,7 +188,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
             node,
             writer,
             disks: Disks::default(),
-            state: AppliedState::new(store, observer, Index(last_index)),
+            state: AppliedState::new(store, observer),
             apply_queue,
             since_checkpoint: LogSinceCheckpoint::new(checkpoint_index.next(), log_size),
             retention: Retention::new(options),
@@ -246,8 +246,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
             );
         }
         self.update_election_timeout();
-        self.watch_for_silence();
-        let Clock { now_tick, request_timeout_ticks, read_timeout_ticks, .. } = &mut self.clock;
+        let Clock { now_tick, request_timeout_ticks, read_timeout_ticks } = &mut self.clock;
         *now_tick += 1;
         let expired_proposals =
             self.pending_proposals.expire(now_tick.saturating_sub(*request_timeout_ticks));
@@ -261,36 +260,6 @@ impl<D: Disk, P, R> Driver<D, P, R> {
     /// Removes the reads for which `is_overdue` holds from the unconfirmed read index requests.
     pub fn take_overdue_reads(&mut self, is_overdue: impl Fn(&R) -> bool) -> Vec<R> {
         self.reads.take_unconfirmed_if(is_overdue)
-    }
-
-    /// Reports that the process has not run for an election timeout.
-    pub(crate) fn report_pause(&mut self) {
-        self.clock.resuming_until_tick = self.clock.now_tick + self.clock.read_timeout_ticks;
-        if self.node.raw.raft.state != raft::StateRole::Leader {
-            self.state.mark_late(self.node.last_index());
-        }
-    }
-
-    /// While a follower hears nothing, the others may commit the entries that it already has, and
-    /// those that wait for a retransmission. The entries of a new leader are punctual.
-    fn watch_for_silence(&mut self) {
-        if self.node.raw.raft.state == raft::StateRole::Leader {
-            return;
-        }
-        let timeout_ticks = self.clock.read_timeout_ticks;
-        // This is the longest silence that a follower is sure to reach before it campaigns.
-        let is_silent = u64::from(self.node.silent_ticks()) + 2 >= timeout_ticks;
-        let term = self.node.raw.raft.term;
-        if self.node.leader().is_some() {
-            if !is_silent {
-                return;
-            }
-            self.clock.silent_term = term;
-        }
-        self.state.mark_late(self.node.last_index());
-        if self.clock.silent_term == term {
-            self.clock.reconnecting_until_tick = self.clock.now_tick + timeout_ticks;
-        }
     }
 
     /// Handles a message of another member.
@@ -319,10 +288,6 @@ impl<D: Disk, P, R> Driver<D, P, R> {
             self.removal.record_commit(Index(message.commit));
         }
         self.retention.record_heartbeat(&message);
-        let is_resuming = self.clock.may_have_waited(message.term);
-        if let Some(index) = incoming::last_missed_request(&message, is_resuming) {
-            self.state.mark_late(index);
-        }
         let stepped = unanswered::step(&mut self.node, message);
         self.write_term_nonce();
         self.update_election_timeout();
@@ -413,7 +378,10 @@ impl<D: Disk, P, R> Driver<D, P, R> {
             return Ok(false);
         }
         assert!(output.write.is_none(), "invariant: the caller has started the last write");
-        self.state.raft_term = Term(self.node.raw.raft.term);
+        if self.state.is_observed() {
+            self.state.leading =
+                self.node.leads().then(|| (self.node.term(), self.node.is_alone()));
+        }
         if has_ready {
             self.handle_ready(output)?;
         }

@@ -276,8 +276,8 @@ pub(super) fn check_term_order(store: &Store, entry: &Entry) -> Result<(), Fatal
 /// Receives all applied entries, for the archive.
 pub trait ApplyObserver {
     /// Called for each applied raft entry. `revision` is the store's revision after it, if known.
-    /// `proposal` is the encoded id of its proposal, or empty. With `is_late`, the cluster may have
-    /// committed the entry long ago.
+    /// `proposal` is the encoded id of its proposal, or empty. `is_current` says that this member
+    /// has just committed the entry: as the only member, or as the first of its term.
     fn applied(
         &mut self,
         index: Index,
@@ -285,7 +285,7 @@ pub trait ApplyObserver {
         revision: Option<Revision>,
         proposal: &[u8],
         batch: Bytes,
-        is_late: bool,
+        is_current: bool,
     );
 
     /// The first entry that the log must keep, because the archive would need it after a crash.
@@ -297,10 +297,10 @@ pub(super) fn report_applied_entry(
     store: &Store,
     entry: &Entry,
     observer: &mut Option<Box<dyn ApplyObserver>>,
-    is_late: bool,
+    is_current: bool,
 ) {
     if let Some(observer) = observer {
-        report_to_observer(observer.as_mut(), entry, Some(store.revision()), is_late);
+        report_to_observer(observer.as_mut(), entry, Some(store.revision()), is_current);
     }
 }
 
@@ -308,11 +308,18 @@ fn report_to_observer(
     observer: &mut dyn ApplyObserver,
     entry: &Entry,
     revision: Option<Revision>,
-    is_late: bool,
+    is_current: bool,
 ) {
     let proposal_id = entry.context.get(..ProposalId::BYTES).unwrap_or_default();
     let batch = batch_bytes(entry);
-    observer.applied(Index(entry.index), Term(entry.term), revision, proposal_id, batch, is_late);
+    observer.applied(
+        Index(entry.index),
+        Term(entry.term),
+        revision,
+        proposal_id,
+        batch,
+        is_current,
+    );
 }
 
 /// Gives `observer` (the archive) the already applied entries that it still needs, as far as the
@@ -330,7 +337,7 @@ pub(super) fn report_earlier_entries<D: ReadDisk>(
     }
     for_each_entry(entries, first_needed.max(entries.first()), applied, |entry| {
         let revision = (entry.index == applied).then(|| store.revision());
-        report_to_observer(observer, &entry, revision, true);
+        report_to_observer(observer, &entry, revision, false);
         Ok(())
     })
 }

@@ -6,6 +6,7 @@ use std::rc::Rc;
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
+use crate::tasks::archiving::confirm_currency;
 use crate::tasks::hashes::comparer::Comparer;
 use crate::tasks::hashes::conversion::state::ConversionState;
 use crate::tasks::hashes::hasher::Hasher;
@@ -80,7 +81,7 @@ impl LogExecutor {
         );
         let shard_ports = connect_shards(&frontend, &inbox, shard_channels);
 
-        let OpenedData { mut driver, disk } = self.open_data(archive).await?;
+        let OpenedData { mut driver, disk } = self.open_data(archive.clone()).await?;
         // `publish` creates the view of the replayed entries that `published` returns below.
         migration::begin(&local_shard, &driver.publish(), &self.prepared.config.state_dir())?;
         let roster = self.open_roster(&driver)?;
@@ -107,6 +108,9 @@ impl LogExecutor {
         let initial_check =
             run_initial_check(&local_shard, &comparer, startup_view, &has_passed_initial_check);
         spawn::reporting_tasks(&shared, &transport);
+        if let Some(queue) = archive {
+            runtime::spawn_local(confirm_currency(Rc::clone(&local_shard), queue)).detach();
+        }
 
         let world = ServerWorld {
             has_passed_initial_check: Rc::clone(&has_passed_initial_check),

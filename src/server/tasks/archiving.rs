@@ -2,10 +2,13 @@
 //! and closed last.
 
 use std::path::Path;
+use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
+use urd_api::node::{StateAccess, linearizable};
+use urd_archive_settings::UtcTime;
 use urd_base::identity::MemberIdentity;
 use urd_base::ids::{Index, MemberId, Revision, Term};
 use urd_base::limits::LOCK_TIMEOUT;
@@ -18,7 +21,7 @@ use urd_formats::archive::{
 use urd_member::published::Published;
 use urd_member::raft::replay::ApplyObserver;
 use urd_runtime as runtime;
-use urd_shard::MemberShared;
+use urd_shard::{MemberShared, ServerShard};
 use urd_start::RunError;
 use urd_system::SystemError;
 use urd_system::stop::Stop;
@@ -106,6 +109,25 @@ fn open(
     }
 }
 
+/// Keeps proving with a read index that the member is current. Whatever delays its entries, such as
+/// a restart, a pause, a partition or a slow link, also delays this proof.
+pub async fn confirm_currency(shard: Rc<ServerShard>, queue: ArchiveQueue) {
+    loop {
+        let pause = runtime::sleep(ArchiveQueue::CONFIRMATION_INTERVAL);
+        let asked_at = UtcTime::now();
+        let can_ask = {
+            let published = shard.published();
+            published.leader.is_some() && published.view.members().len() > 1
+        };
+        let confirm = async {
+            if can_ask && linearizable(&shard).await.is_ok() {
+                queue.confirm_current(asked_at);
+            }
+        };
+        futures_lite::future::zip(pause, confirm).await;
+    }
+}
+
 /// Passes the applied entries to the archive.
 pub struct ArchiveFeed(pub ArchiveQueue);
 
@@ -117,9 +139,9 @@ impl ApplyObserver for ArchiveFeed {
         revision: Option<Revision>,
         proposal: &[u8],
         batch: Bytes,
-        is_late: bool,
+        is_current: bool,
     ) {
-        self.0.push(index, term, revision, proposal, batch, is_late);
+        self.0.push(index, term, revision, proposal, batch, is_current);
     }
 
     /// The first entry that the raft log must keep, so that a crash leaves no gap in the archive.

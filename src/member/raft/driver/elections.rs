@@ -65,7 +65,6 @@ impl<D: Disk, P, R> Driver<D, P, R> {
             "invariant: only a voter with pre-votes forgets its leader"
         );
         self.node.raw.raft.leader_id = raft::INVALID_ID;
-        self.clock.silent_term = self.node.raw.raft.term;
     }
 
     /// Asks for pre-votes now, unless this member's disk is writing a vote, or has had a log write

@@ -2,7 +2,7 @@
 
 use raft::StateRole;
 use raft::eraftpb::{Entry, Message, MessageType};
-use urd_base::ids::{Index, MemberId};
+use urd_base::ids::MemberId;
 use urd_wal::disk::Disk;
 
 use super::super::fatal::{Fatal, InvalidEntry};
@@ -59,17 +59,6 @@ fn contradicts_committed(entry: &Entry, node: &RaftNode) -> bool {
         return entry.term > window.term_before_first().0;
     }
     !log.match_term(entry.index, entry.term)
-}
-
-/// The last entry with requests that may have been committed before `message` is handled. A follower
-/// that keeps up gets its entries earlier, unless it `is_resuming` after a pause or a partition.
-pub(super) fn last_missed_request(message: &Message, is_resuming: bool) -> Option<Index> {
-    if message.get_msg_type() != MessageType::MsgAppend {
-        return None;
-    }
-    let committed =
-        message.entries.iter().take_while(|entry| is_resuming || entry.index <= message.commit);
-    committed.filter(|entry| !entry.data.is_empty()).last().map(|entry| Index(entry.index))
 }
 
 /// Whether `message` must be dropped: no correct member sends it, or raft-rs cannot safely handle

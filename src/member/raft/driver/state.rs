@@ -25,32 +25,25 @@ pub(super) struct AppliedState {
     published: View,
     observer: Option<Box<dyn ApplyObserver>>,
     has_unpublished_changes: bool,
-    /// The entries up to here may have been committed while this member was down or cut off.
-    late_until: Index,
-    /// An entry of an earlier term may have been committed by a leader that could not say so.
-    pub(super) raft_term: Term,
+    /// The term in which this member leads, and whether it is the only member.
+    pub(super) leading: Option<(Term, bool)>,
 }
 
 impl AppliedState {
     /// The store starts out as changed, so that the first `Driver::publish` tells raft-rs which
     /// snapshot it can offer.
-    pub(super) fn new(
-        store: Store,
-        observer: Option<Box<dyn ApplyObserver>>,
-        last_at_start: Index,
-    ) -> Self {
+    pub(super) fn new(store: Store, observer: Option<Box<dyn ApplyObserver>>) -> Self {
         Self {
             published: store.view(),
-            raft_term: store.term(),
             store,
             observer,
             has_unpublished_changes: true,
-            late_until: last_at_start,
+            leading: None,
         }
     }
 
-    pub(super) fn mark_late(&mut self, until: Index) {
-        self.late_until = self.late_until.max(until);
+    pub(super) fn is_observed(&self) -> bool {
+        self.observer.is_some()
     }
 
     pub(super) fn store(&self) -> &Store {
@@ -80,8 +73,11 @@ impl AppliedState {
         let term = Term(entry.term);
         let outcomes = ready!(self.store.apply_slice(index, term, batch, work_left))?;
         self.has_unpublished_changes = true;
-        let is_late = index <= self.late_until || term < self.raft_term;
-        replay::report_applied_entry(&self.store, entry, &mut self.observer, is_late);
+        // Another leader may have committed any other entry while this member was paused.
+        let is_current = self.leading.is_some_and(|(own_term, is_alone)| {
+            term == own_term && (is_alone || entry.data.is_empty())
+        });
+        replay::report_applied_entry(&self.store, entry, &mut self.observer, is_current);
         Poll::Ready(Ok(outcomes))
     }
 

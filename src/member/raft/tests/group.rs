@@ -1,10 +1,8 @@
 //! A group of drivers in one thread, with disks in memory. The test ticks them and delivers their
 //! messages, which it can also lose, delay and repeat.
 
-use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt::Write as _;
-use std::rc::Rc;
 
 use bytes::Bytes;
 use futures_lite::future::block_on;
@@ -12,7 +10,7 @@ use protobuf::Message as _;
 use raft::eraftpb::{Message, MessageType};
 use urd_base::error::Unavailable;
 use urd_base::history::{ClusterHistory, Origin, Timeline};
-use urd_base::ids::{Index, MemberId, Revision, Term};
+use urd_base::ids::{Index, MemberId, Revision};
 use urd_base::limits;
 use urd_proto::etcdserverpb::{Member, PutRequest, RangeRequest};
 use urd_store::command::{BatchBuilder, Command, MemberAdd};
@@ -22,7 +20,6 @@ use urd_store::{CommandOutcome, CommandResponse, Store, View};
 use urd_wal::disk::memory::MemoryDisk;
 
 use crate::raft::message;
-use crate::raft::replay::ApplyObserver;
 use crate::raft::{Driver, DriverOptions, DriverOutput, Flow, PendingLogWrite};
 
 const BLOCK: u32 = 4096;
@@ -44,30 +41,6 @@ pub(super) struct Node {
 struct Running {
     driver: GroupDriver,
     writes: VecDeque<PendingLogWrite>,
-    last_late: Rc<Cell<Index>>,
-}
-
-/// Records the last entry that was applied late.
-struct LateRecorder(Rc<Cell<Index>>);
-
-impl ApplyObserver for LateRecorder {
-    fn applied(
-        &mut self,
-        index: Index,
-        _: Term,
-        _: Option<Revision>,
-        _: &[u8],
-        _: Bytes,
-        is_late: bool,
-    ) {
-        if is_late {
-            self.0.set(index);
-        }
-    }
-
-    fn needed(&self) -> Option<Index> {
-        None
-    }
 }
 
 /// The drivers of a test, and the messages between them.
@@ -196,12 +169,8 @@ impl Group {
             catch_up: crate::raft::CatchUpLimits::of_entries(self.catch_up_entries),
             flow: Flow::default(),
         };
-        let last_late = Rc::new(Cell::new(Index(0)));
-        let observer: Box<dyn ApplyObserver> = Box::new(LateRecorder(Rc::clone(&last_late)));
-        let driver =
-            GroupDriver::open_with_observer(&options, log, &recovered, store, Some(observer))
-                .expect("a driver");
-        node.running = Some(Running { driver, writes: VecDeque::new(), last_late });
+        let driver = GroupDriver::open(&options, log, &recovered, store).expect("a driver");
+        node.running = Some(Running { driver, writes: VecDeque::new() });
         if alone {
             let own = Member { id, ..Member::default() };
             self.driver(id).force_new_cluster(&own, 1).expect("a new cluster");
@@ -232,10 +201,6 @@ impl Group {
 
     pub(super) fn driver(&mut self, id: u64) -> &mut GroupDriver {
         &mut self.running(id).driver
-    }
-
-    pub(super) fn last_late(&mut self, id: u64) -> Index {
-        self.running(id).last_late.get()
     }
 
     fn running(&mut self, id: u64) -> &mut Running {

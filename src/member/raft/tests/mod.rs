@@ -4,7 +4,6 @@ mod chaos;
 mod elections;
 mod group;
 mod invalid_messages;
-mod late_entries;
 mod scripts;
 mod sole_member;
 mod window;

@@ -19,6 +19,7 @@ eventually elect 1 || wrong "m1 does not lead"
 sleep 1.1
 start_follower
 eventually at 2 get key >/dev/null 2>&1 || wrong "m2 does not return"
+sleep 1 # for m2 to confirm that it is current
 at 0 put key second >/dev/null && eventually has_archived 3 || wrong "m2 archives nothing after its return"
 end_members TERM 2
 eventually elect 0 || wrong "m0 does not lead again"
@@ -27,13 +28,14 @@ absent=$(now)
 sleep 1.1
 start_follower
 eventually has_archived 4 && eventually at 2 get key >/dev/null 2>&1 || wrong "m2 does not catch up"
+sleep 1
 present=$(now)
 sleep 0.01
 at 0 put key last >/dev/null && eventually has_archived 5 || wrong "m2 stops archiving"
 kill -STOP "${pid_of[2]}"
 at 0 put key unseen >/dev/null || wrong "a put fails"
 paused=$(now)
-sleep 1.5
+sleep 2.1
 kill -CONT "${pid_of[2]}"
 eventually has_archived 6 || wrong "m2 archives nothing after its pause"
 end_members TERM 2
