@@ -12,7 +12,7 @@ use crate::harness::{Client, Cluster, Program, Server, only_urd, put_request, sc
 fn line(objects: u64) -> String {
     format!(
         "--output=json --conns=3 --clients=16 --threads=2 --survive-failover kubernetes --rate=500 --total=4500 \
-         --objects={objects} --compaction-interval=1500ms"
+         --objects={objects} --compaction-interval=1500ms --request-timeout=300s"
     )
 }
 
