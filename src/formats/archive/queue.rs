@@ -61,12 +61,8 @@ impl ArchiveQueue {
         revision: Option<Revision>,
         proposal: &[u8],
         batch: Bytes,
-        is_current: bool,
     ) {
         let time = UtcTime::now();
-        if is_current {
-            self.confirm_current(time);
-        }
         let is_late = time.0.saturating_sub(self.current_at.load(Relaxed)) > DELAY_MAX_MS;
         let queued_bytes = batch.len() + ENTRY_OVERHEAD_BYTES;
         let revision = revision.unwrap_or(UNKNOWN_REVISION);

@@ -378,10 +378,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
             return Ok(false);
         }
         assert!(output.write.is_none(), "invariant: the caller has started the last write");
-        if self.state.is_observed() {
-            self.state.leading =
-                self.node.leads().then(|| (self.node.term(), self.node.is_alone()));
-        }
+        self.state.observe_leadership(&self.node);
         if has_ready {
             self.handle_ready(output)?;
         }

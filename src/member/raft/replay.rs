@@ -276,8 +276,8 @@ pub(super) fn check_term_order(store: &Store, entry: &Entry) -> Result<(), Fatal
 /// Receives all applied entries, for the archive.
 pub trait ApplyObserver {
     /// Called for each applied raft entry. `revision` is the store's revision after it, if known.
-    /// `proposal` is the encoded id of its proposal, or empty. `is_current` says that this member
-    /// has just committed the entry: as the only member, or as the first of its term.
+    /// `proposal` is the encoded id of its proposal, or empty. `is_own` says that this member
+    /// leads the entry's term.
     fn applied(
         &mut self,
         index: Index,
@@ -285,8 +285,12 @@ pub trait ApplyObserver {
         revision: Option<Revision>,
         proposal: &[u8],
         batch: Bytes,
-        is_current: bool,
+        is_own: bool,
     );
+
+    /// Called when this member has won an election, and repeatedly while it is the only one. Its next
+    /// own entry proves that no other leader had committed anything until now.
+    fn leads(&mut self) {}
 
     /// The first entry that the log must keep, because the archive would need it after a crash.
     /// `None` if it needs none.
@@ -297,10 +301,10 @@ pub(super) fn report_applied_entry(
     store: &Store,
     entry: &Entry,
     observer: &mut Option<Box<dyn ApplyObserver>>,
-    is_current: bool,
+    is_own: bool,
 ) {
     if let Some(observer) = observer {
-        report_to_observer(observer.as_mut(), entry, Some(store.revision()), is_current);
+        report_to_observer(observer.as_mut(), entry, Some(store.revision()), is_own);
     }
 }
 
@@ -308,18 +312,11 @@ fn report_to_observer(
     observer: &mut dyn ApplyObserver,
     entry: &Entry,
     revision: Option<Revision>,
-    is_current: bool,
+    is_own: bool,
 ) {
     let proposal_id = entry.context.get(..ProposalId::BYTES).unwrap_or_default();
     let batch = batch_bytes(entry);
-    observer.applied(
-        Index(entry.index),
-        Term(entry.term),
-        revision,
-        proposal_id,
-        batch,
-        is_current,
-    );
+    observer.applied(Index(entry.index), Term(entry.term), revision, proposal_id, batch, is_own);
 }
 
 /// Gives `observer` (the archive) the already applied entries that it still needs, as far as the

@@ -89,7 +89,8 @@ impl OpenedData {
                 .map_err(RunError::Replay)?;
             forcing::check_majority_is_lost(prepared, peer_urls).await?;
         }
-        let observer = archive.map(|queue| Box::new(ArchiveFeed(queue)) as Box<dyn ApplyObserver>);
+        let observer =
+            archive.map(|queue| Box::new(ArchiveFeed::new(queue)) as Box<dyn ApplyObserver>);
         let replay_log = || Driver::open_with_observer(options, log, &recovered, store, observer);
         // Threads that the replay starts must not inherit this thread's single CPU.
         let driver = runtime::unpinned(cpus, replay_log).map_err(RunError::Replay)?;

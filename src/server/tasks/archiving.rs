@@ -129,7 +129,17 @@ pub async fn confirm_currency(shard: Rc<ServerShard>, queue: ArchiveQueue) {
 }
 
 /// Passes the applied entries to the archive.
-pub struct ArchiveFeed(pub ArchiveQueue);
+pub struct ArchiveFeed {
+    queue: ArchiveQueue,
+    /// The last call of [`ApplyObserver::leads`], until an own entry has followed it.
+    led_at: Option<UtcTime>,
+}
+
+impl ArchiveFeed {
+    pub fn new(queue: ArchiveQueue) -> Self {
+        Self { queue, led_at: None }
+    }
+}
 
 impl ApplyObserver for ArchiveFeed {
     fn applied(
@@ -139,14 +149,21 @@ impl ApplyObserver for ArchiveFeed {
         revision: Option<Revision>,
         proposal: &[u8],
         batch: Bytes,
-        is_current: bool,
+        is_own: bool,
     ) {
-        self.0.push(index, term, revision, proposal, batch, is_current);
+        if is_own && let Some(time) = self.led_at.take() {
+            self.queue.confirm_current(time);
+        }
+        self.queue.push(index, term, revision, proposal, batch);
+    }
+
+    fn leads(&mut self) {
+        self.led_at = Some(UtcTime::now());
     }
 
     /// The first entry that the raft log must keep, so that a crash leaves no gap in the archive.
     /// `None` if it need keep none.
     fn needed(&self) -> Option<Index> {
-        self.0.needed()
+        self.queue.needed()
     }
 }

@@ -9,6 +9,7 @@ use urd_store::command::Batch;
 use urd_store::{Checked, CommandOutcome, LookUp, Store, View};
 
 use super::super::replay::{self, ApplyObserver};
+use super::node::RaftNode;
 
 /// An entry's decoded batch and the look-ups of its keys, which any thread can compute before the
 /// entry is applied.
@@ -25,8 +26,8 @@ pub(super) struct AppliedState {
     published: View,
     observer: Option<Box<dyn ApplyObserver>>,
     has_unpublished_changes: bool,
-    /// The term in which this member leads, and whether it is the only member.
-    pub(super) leading: Option<(Term, bool)>,
+    /// The term in which this member leads. Known only if there is an observer.
+    leading_term: Option<Term>,
 }
 
 impl AppliedState {
@@ -38,12 +39,17 @@ impl AppliedState {
             store,
             observer,
             has_unpublished_changes: true,
-            leading: None,
+            leading_term: None,
         }
     }
 
-    pub(super) fn is_observed(&self) -> bool {
-        self.observer.is_some()
+    pub(super) fn observe_leadership(&mut self, node: &RaftNode) {
+        let Some(observer) = &mut self.observer else { return };
+        let leading_term = node.leads().then(|| node.term());
+        if leading_term.is_some() && (leading_term != self.leading_term || node.is_alone()) {
+            observer.leads();
+        }
+        self.leading_term = leading_term;
     }
 
     pub(super) fn store(&self) -> &Store {
@@ -73,11 +79,8 @@ impl AppliedState {
         let term = Term(entry.term);
         let outcomes = ready!(self.store.apply_slice(index, term, batch, work_left))?;
         self.has_unpublished_changes = true;
-        // Another leader may have committed any other entry while this member was paused.
-        let is_current = self.leading.is_some_and(|(own_term, is_alone)| {
-            term == own_term && (is_alone || entry.data.is_empty())
-        });
-        replay::report_applied_entry(&self.store, entry, &mut self.observer, is_current);
+        let is_own = self.leading_term == Some(term);
+        replay::report_applied_entry(&self.store, entry, &mut self.observer, is_own);
         Poll::Ready(Ok(outcomes))
     }
 

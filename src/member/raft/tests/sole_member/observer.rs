@@ -15,6 +15,7 @@ type Seen = Rc<RefCell<Vec<(u64, Option<i64>)>>>;
 struct Recorder {
     seen: Seen,
     needed: Rc<Cell<u64>>,
+    has_led: bool,
 }
 
 impl ApplyObserver for Recorder {
@@ -25,11 +26,16 @@ impl ApplyObserver for Recorder {
         revision: Option<Revision>,
         proposal: &[u8],
         batch: Bytes,
-        _: bool,
+        is_own: bool,
     ) {
+        assert_eq!(is_own, self.has_led, "only replayed entries precede the leadership");
         let has_requests = !Batch::decode(batch).unwrap().commands().is_empty();
         assert_eq!(proposal.len(), if has_requests { 24 } else { 0 });
         self.seen.borrow_mut().push((index.0, revision.map(|revision| revision.0)));
+    }
+
+    fn leads(&mut self) {
+        self.has_led = true;
     }
 
     fn needed(&self) -> Option<Index> {
@@ -48,7 +54,8 @@ fn observed(disk: &MemoryDisk, start: u64, needed: u64) -> (TestDriver, Seen, Rc
     }
     let seen = Seen::default();
     let needed = Rc::new(Cell::new(needed));
-    let observer = Box::new(Recorder { seen: Rc::clone(&seen), needed: Rc::clone(&needed) });
+    let observer =
+        Box::new(Recorder { seen: Rc::clone(&seen), needed: Rc::clone(&needed), has_led: false });
     let options = options_of(start);
     let mut driver =
         TestDriver::open_with_observer(&options, log, &recovered, store, Some(observer)).unwrap();
