@@ -1,5 +1,5 @@
-//! Runs the migration's [`replicator`] on its own thread. It reads the published view, and proposes
-//! through the shard on the log shard's executor.
+//! Runs [`urd_replicator`] on its own thread. It reads the published view, and proposes through the
+//! shard on the log shard's executor.
 
 use std::fs;
 use std::io::{self, Write};
