@@ -42,9 +42,9 @@ check() {
     wait "${started[@]}" 2>/dev/null
 }
 
-# Releases 0.1.0 and 0.2.0 have left no cluster of three. Release 0.5.0 has kept this one at cluster version 2, and converted its stores
-# to B+trees. One member has the layout of 0.1.0, one that of 0.2.0, and one that of 0.2.0 with the links for 0.1.0.
-check three-at-version-2 634 1918211316 2f657cc4f660e8d6 2
+check three-of-e6bda01 78 2078279090 05dabed6b8cde4da 2
+check three-of-09a1923 78 1783630687 05dabed6b8cde4da 2
+check three-of-a52e3c81 78 2219468556 05dabed6b8cde4da 2
 check 29d89920 3201 3131138760 b7c99145dc645e36 5
 check 2c0621e0 1839 2418408729 75d8af081dd628c3 3
 right
