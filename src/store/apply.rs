@@ -5,7 +5,6 @@ use std::task::{Poll, ready};
 
 use urd_base::error::Rejected;
 use urd_base::ids::{Index, LeaseId, Revision};
-use urd_base::version::Feature;
 use urd_engine::{Checked, Engine};
 use urd_proto::etcdserverpb::response_op::Response as Operation;
 use urd_proto::etcdserverpb::{
@@ -30,7 +29,7 @@ use super::mvcc::{KeyWriter, Scratch, check_put};
 use super::outcome::CommandResponse;
 use super::state::StoreState;
 use super::work::{self, spend};
-use super::{membership, txn, v2};
+use super::{membership, old_entries, txn, v2};
 
 /// How far one request of an entry is applied, so that applying can pause and resume.
 #[derive(Debug, Default)]
@@ -251,10 +250,9 @@ impl Applier<'_> {
         work: &mut usize,
     ) -> Poll<Result<CommandResponse, RequestFailure>> {
         let RequestProgress { change_count, response_builder, txn, .. } = progress;
-        // All members must decide alike, so the limit applies only once all of them know it, and
-        // never to entries from etcd's log.
-        let has_compare_limit =
-            self.state.members.version().has(Feature::LimitedCompares) && !self.is_from_etcd;
+        // etcd has applied its entries without a limit.
+        let has_compare_limit = !self.is_from_etcd
+            && !old_entries::has_unlimited_compares(self.state.members.version());
         let response = ready!(self.write_keys(value_encoding, change_count, |writer, meta| {
             txn.apply(writer, response_builder, meta, has_compare_limit, request, work)
         }))?;

@@ -21,7 +21,8 @@
 //!   parts. [`watch`]: changes since a revision. `hash`: compares members.
 //! - `changes`, `tables`, `versions`: the whole data, for tools and for files in etcd's format.
 //!   [`load`]: builds a store from another program's data. [`usage`]: sizes by prefix.
-//! - [`raw`]: the records as bytes, for the conversion of old data.
+//! - [`raw`]: the records as bytes, for the conversion of old data. `old_entries`: the rules that
+//!   only the logs of old releases need.
 //! - `prefetch`: reads pages before the log shard needs them. `look_ups`: finds the keys of an
 //!   entry's puts together.
 //! - [`auth`]: users and roles. [`v2`]: the keyspace of etcd's v2 API. [`migration`]: a migration
@@ -89,6 +90,7 @@ mod look_ups;
 mod membership;
 mod meta;
 mod mvcc;
+mod old_entries;
 mod outcome;
 mod prefetch;
 mod range_scan;

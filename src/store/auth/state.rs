@@ -11,13 +11,13 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 use prost::Message;
 use urd_base::error::Rejected;
-use urd_base::version::{Feature, Version};
+use urd_base::version::Version;
 use urd_engine::EngineReader;
 use urd_proto::authpb::{self, Permission, UserAddOptions, permission};
 
 use super::ranges::{Grants, KeyAccess, OPEN_END, PermittedRanges, is_valid_range};
 use crate::fault::StoreFault;
-use crate::keys;
+use crate::{keys, old_entries};
 
 /// The name of the user with all permissions, and of the role that gives them.
 pub const ROOT: &str = "root";
@@ -42,7 +42,7 @@ pub struct Auth {
     roles: BTreeMap<Arc<str>, Arc<Role>>,
     /// The sets of roles that users have. [`User::role_set`] refers to them by index.
     role_sets: Vec<RoleSet>,
-    /// Whether the cluster version has [`Feature::InvalidPermissions`].
+    /// False only at [old cluster versions](old_entries::honours_invalid_permissions).
     ignores_invalid_permissions: bool,
 }
 
@@ -331,7 +331,7 @@ impl Auth {
 
     /// Call it whenever the users or the cluster version were replaced.
     pub(crate) fn follow_version(self: &mut Arc<Self>, version: Version) {
-        let ignores = version.has(Feature::InvalidPermissions);
+        let ignores = !old_entries::honours_invalid_permissions(version);
         if self.ignores_invalid_permissions != ignores {
             let auth = Arc::make_mut(self);
             auth.ignores_invalid_permissions = ignores;

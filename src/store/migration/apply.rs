@@ -27,6 +27,7 @@ use crate::keys::{self, LEASE_HOLD_KEY, MIGRATION_KEY, SOURCE_KEY};
 use crate::lease::{self, Lease, LeaseChange};
 use crate::meta::{NOT_COMPACTED, StoreMeta};
 use crate::mvcc::{KeyWriter, Scratch};
+use crate::old_entries;
 use crate::record::KeyRecord;
 use crate::state::StoreState;
 use crate::table_scan::TableScan;
@@ -96,7 +97,7 @@ impl Migrator<'_> {
             Step::Users(request) => {
                 auth::replace(self.engine, &mut self.state.auth, self.auth_changes, request)?;
                 self.state.auth.follow_version(self.state.members.version());
-                migration.has_users |= request.is_marked;
+                migration.has_users |= !old_entries::leaves_users_unmarked(request);
             }
             Step::Compaction(request) => self.copy_compaction(&migration, *request)?,
             Step::Clear(request) => {
@@ -385,7 +386,8 @@ impl Migrator<'_> {
     }
 
     fn end_copying(&mut self, migration: &mut MigrationRecord) -> Result<(), Rejected> {
-        let is_copying = migration.phase() == Phase::Copying && migration.revision >= 0;
+        let is_copying = migration.phase() == Phase::Copying
+            && !old_entries::is_within_clear_series(migration.revision);
         if !is_copying || migration.revision > migration.snapshot_revision {
             return Err(Rejected::MigrationMismatch);
         }
@@ -426,9 +428,7 @@ impl Migrator<'_> {
         Ok(())
     }
 
-    /// Removes the data that a migration has copied. An old log may have a series of `Clear`
-    /// requests. Its first already removes all keys, since clients cannot read during the series,
-    /// and its last also removes the leases.
+    /// Removes the data that a migration has copied.
     fn clear_copy(
         &mut self,
         migration: &mut MigrationRecord,
@@ -437,18 +437,14 @@ impl Migrator<'_> {
         if !matches!(migration.phase(), Phase::Copying | Phase::Following) {
             return Err(Rejected::MigrationMismatch.into());
         }
-        if !request.is_last && checked_revision(request.up_to).is_none() {
-            return Err(Rejected::MigrationMismatch.into());
-        }
+        let unfinished = old_entries::revision_within_clear_series(request)?;
         drop_staged_parts(self.engine, migration)?;
         self.remove_all_keys()?;
-        if request.is_last {
+        if unfinished.is_none() {
             self.engine.remove_range(keys::LEASES_BEGIN, keys::LEASES_END)?;
         }
         migration.set_phase(Phase::Copying);
-        // The copied revision is negative until the series ends, so that no copied change is
-        // accepted meanwhile.
-        migration.revision = if request.is_last { 0 } else { -1 };
+        migration.revision = unfinished.unwrap_or(0);
         Ok(())
     }
 

@@ -48,6 +48,7 @@ pub use self::source::Source;
 use super::fault::StoreFault;
 use super::imported_values::shortest_form;
 use super::keys::MIGRATION_KEY;
+use super::old_entries;
 use super::value::{StoredValue, ValueForm};
 
 /// Progress of a migration.
@@ -275,8 +276,8 @@ impl MigrationRecord {
     pub fn can_continue_from(&self, snapshot: SourceSnapshot) -> bool {
         let is_nothing_copied = self.revision == 0;
         let has_no_new_compaction = snapshot.compacted <= self.snapshot_compacted;
-        let misses_nothing =
-            self.revision >= 0 && (has_no_new_compaction || snapshot.compacted <= self.revision);
+        let misses_nothing = !old_entries::is_within_clear_series(self.revision)
+            && (has_no_new_compaction || snapshot.compacted <= self.revision);
         is_nothing_copied || misses_nothing
     }
 }
