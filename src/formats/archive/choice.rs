@@ -160,7 +160,7 @@ fn ended_before(series: &Series, later: &Series) -> bool {
             .zip(end.known_end_hash())
         {
             Some((recorded, hash)) => recorded == hash,
-            // Releases up to 0.5.0 have left only times to go by.
+            // Without a recorded predecessor, there are only times to go by.
             None => end.end.time <= later.began_at(),
         }
 }

@@ -7,7 +7,7 @@
 //! - The uploader writes to an [`ArchiveDirectory`], or to a [`bucket`] that a whole cluster shares
 //!   (`--archive-url`). [`ArchiveSource`] reads both.
 //! - `file_name` defines the names of the files, and `file` their bytes. `output` and `input` write
-//!   and read them. [`legacy`] has all that differs in the files of releases up to 0.2.0.
+//!   and read them. [`legacy`] has all that differs in the files of formats 1 and 2.
 //! - An archive may have the data of several clusters and timelines. [`catalogue`] groups the files
 //!   into `series`, whose names show which moments can be restored. `entry_hash` keeps copies of
 //!   one cluster apart. [`choice`] finds the series that a restore takes, and `times` the place

@@ -143,8 +143,6 @@ fn only_the_first_disk_of_a_member_is_recorded() {
     feed.finish();
 }
 
-/// Before the version is raised, there is no record of it, because the first release would take it
-/// for damage.
 #[test]
 fn the_cluster_version_is_raised_by_an_entry_and_never_falls() {
     let mut feed = feed();

@@ -78,8 +78,8 @@ pub(crate) fn open(file: &Path, missing_log: MissingLog) -> Result<Database, Fai
     Database::from_bytes(bytes).map_err(|error| file_failure(file, error))
 }
 
-/// Whether the directory `snap` has a member's state directory in it, or beside it as in release
-/// 0.2.0.
+/// Whether the directory `snap` has a member's state directory in it, or beside it as in an
+/// [old layout](urd_upgrade::OldLayout).
 fn is_beside_member(snap: &Path) -> bool {
     ["urd", "../urd"].iter().any(|state| snap.join(state).exists())
 }

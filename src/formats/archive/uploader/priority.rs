@@ -209,8 +209,8 @@ impl NewSeriesEvidence<'_> {
         let branched_after_end =
             Self::is_source_of_data(descent, series) && descent.branch_index >= end.index;
         // A restored copy has nothing to lose until a client writes. A member that has archived
-        // with a release up to 0.2.0 is no copy: it was upgraded. For a former standby this is only
-        // an estimate: `branch_index` counts in its source's log.
+        // to legacy files is no copy: it was upgraded. For a former standby this is only an
+        // estimate: `branch_index` counts in its source's log.
         branched_after_end
             && (self.wrote_legacy_files || self.client_writes.has_write_after(descent.branch_index))
     }
