@@ -9,9 +9,15 @@
 //! end      magic 8 ("urd-aend") | records 8 | index 8 | term 8 | revision 8 | time 8 | crc 4
 //! ```
 //!
-//! Files have format 3: the identifier is the last hash in the file's name, and the member is 0. A
-//! file with a legacy name has its timeline as its identifier, and format 1 or 2. A base of format
-//! 1 has the stream of a B+tree, which `urd_upgrade` converts.
+//! | format | since | name | identifier |
+//! |---|---|---|---|
+//! | 1 | 0.1.0 | legacy; a base has the stream of a B+tree, which `urd_upgrade` converts | the timeline |
+//! | 2 | 0.2.0 | legacy | the timeline |
+//! | 3 | 0.3.0 | as in `file_name` | the last hash in the name; the member is 0 |
+//! | 4 | 0.6.0 | that of a base, with a `predecessor` | as in format 3 |
+//!
+//! A file gets the lowest of the last two formats that fits it, so that the previous release can
+//! read as much as possible. That release skips a file of format 4, because it cannot parse the name.
 //!
 //! A record's revision is 0 if it is not known. Each checksum covers all other bytes of its part.
 //! Revision and time are those after the entry. Files are written under another name, made durable,
@@ -37,7 +43,8 @@ use super::file_name::{ArchiveFile, ArchiveFileKind, Moment};
 
 const MAGIC: [u8; 8] = *b"urd-arch";
 const END_MAGIC: [u8; 8] = *b"urd-aend";
-const FORMAT: u32 = 3;
+const FORMAT: u32 = 4;
+const FORMAT_WITHOUT_PREDECESSOR: u32 = 3;
 pub(super) const HEAD_BYTES: usize = 52;
 pub(super) const RECORD_HEAD_BYTES: usize = 40;
 pub(super) const TRAILER_BYTES: usize = 52;
@@ -147,7 +154,10 @@ pub(super) fn encode_head(owner: ArchiveOwner, file: &ArchiveFile) -> Vec<u8> {
     let kind = kind_number(file.kind).to_le_bytes();
     let numbers =
         [owner.cluster.0, owner.member.0, file.head_id(), file.first_index.0].map(u64::to_le_bytes);
-    with_checksum(&[&MAGIC, &FORMAT.to_le_bytes(), &kind, numbers.as_flattened()])
+    let has_predecessor =
+        file.kind == ArchiveFileKind::Base && file.descent.predecessor_end.is_some();
+    let format = if has_predecessor { FORMAT } else { FORMAT_WITHOUT_PREDECESSOR };
+    with_checksum(&[&MAGIC, &format.to_le_bytes(), &kind, numbers.as_flattened()])
 }
 
 /// Checks the head against the file's name.

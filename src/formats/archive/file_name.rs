@@ -8,8 +8,8 @@
 //! END     index-revision-time-term-hash              after the last entry
 //! ```
 //!
-//! The fields of [`ArchiveFile`] explain each part. Releases up to 0.5.0 write no `predecessor`, and
-//! ignore a name that has one. [`legacy`](super::legacy) has the names of releases up to 0.2.0.
+//! The fields of [`ArchiveFile`] explain each part. A base with a `predecessor` has
+//! [format](super::file) 4. [`legacy`](super::legacy) has the names of formats 1 and 2.
 //!
 //! A file gets its name once it is complete and durable.
 

@@ -2,13 +2,14 @@
 
 use urd_archive_settings::UtcTime;
 use urd_base::history::{Origin, Timeline};
-use urd_base::ids::{Index, Revision};
+use urd_base::ids::{ClusterId, Index, MemberId, Revision};
 
 use crate::archive::catalogue::{
     ArchiveFile, ArchiveFileKind, Catalogue, EntryHash, Moment, NotArchived, RestorePriority,
     RestoreTarget, SeriesDescent, SeriesId, UNNAMED,
 };
 use crate::archive::choice::choose;
+use crate::archive::file::{ArchiveOwner, decode_head, encode_head};
 use crate::archive::times::ClockEvidence;
 
 /// A base at `since`, and a log up to `until`. Both numbers are indexes, revisions and times.
@@ -137,6 +138,18 @@ fn a_base_has_a_name_with_and_without_a_predecessor() {
     base.descent.predecessor_end = Some(EntryHash(4));
     let name = format!("{of_earlier_releases}-0000000000000004.base");
     assert_eq!(ArchiveFile::parse(&name), Some(base));
+}
+
+#[test]
+fn only_a_base_with_a_predecessor_has_format_4() {
+    let owner = ArchiveOwner { cluster: ClusterId(1), member: MemberId(0) };
+    let mut base = used(20, 10, 11, 19)[0];
+    for (predecessor, format) in [(None, 3), (Some(EntryHash(4)), 4)] {
+        base.descent.predecessor_end = predecessor;
+        let head = encode_head(owner, &base).try_into().unwrap();
+        assert_eq!(decode_head(&head, &base, "base".as_ref()).unwrap(), owner);
+        assert_eq!(head[8..12], [format, 0, 0, 0]);
+    }
 }
 
 #[test]
