@@ -1,6 +1,7 @@
 //! The settings of `/etc/resolv.conf`, with glibc's limits and defaults.
 
-use std::net::{SocketAddr, ToSocketAddrs};
+use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
+use std::str::SplitWhitespace;
 use std::time::Duration;
 use std::{env, fs};
 
@@ -45,9 +46,12 @@ fn parse(text: &str, host_name: &str) -> Conf {
     // glibc and Go skip what they do not understand.
     let (file, _skipped) = Config::parse_with_errors(text.as_bytes());
     // `to_socket_addrs` finds the interface of an address such as `fe80::1%eth0`.
-    let addresses = file.nameservers.iter().map(|ip| (ip.to_string(), 53).to_socket_addrs());
+    let addresses = name_servers(text).map(|ip| (ip, 53).to_socket_addrs());
     let mut servers: Vec<_> =
         addresses.filter_map(|it| it.ok()?.next()).take(SERVERS_MAX).collect();
+    // Go's resolver accepts these spellings of `use-vc` too, but `resolv-conf` does not.
+    let has_tcp_alias =
+        arguments(text, "options").flatten().any(|it| ["usevc", "tcp"].contains(&it));
     if servers.is_empty() {
         servers.push(([127, 0, 0, 1], 53).into());
     }
@@ -62,9 +66,23 @@ fn parse(text: &str, host_name: &str) -> Conf {
         ndots: file.ndots.min(15) as usize,
         timeout: Duration::from_secs(file.timeout.clamp(1, 30).into()),
         attempts: file.attempts.clamp(1, 5) as usize,
-        is_tcp_only: file.use_vc,
+        is_tcp_only: file.use_vc || has_tcp_alias,
         rotates_servers: file.rotate,
     }
+}
+
+/// `resolv-conf` drops a name server unless its interface is alphanumeric, unlike `br-lan`.
+fn name_servers(text: &str) -> impl Iterator<Item = &str> {
+    let is_ip = |word: &&str| word.split('%').next().is_some_and(|it| it.parse::<IpAddr>().is_ok());
+    arguments(text, "nameserver").filter_map(|mut words| words.next()).filter(is_ip)
+}
+
+/// The remaining words of each line that begins with `keyword`.
+fn arguments<'a>(text: &'a str, keyword: &'a str) -> impl Iterator<Item = SplitWhitespace<'a>> {
+    text.lines().filter_map(move |line| {
+        let mut words = line.split(['#', ';']).next()?.split_whitespace();
+        (words.next()? == keyword).then_some(words)
+    })
 }
 
 /// Parses a DNS name, which may end with a dot. `None` if it is too long or not ASCII, or a label
@@ -106,6 +124,21 @@ mod tests {
         let Conf { ndots, timeout, attempts, is_tcp_only, .. } = conf;
         assert_eq!((ndots, timeout.as_secs(), attempts, is_tcp_only), (15, 1, 3, true));
         assert!(conf.rotates_servers);
+    }
+
+    #[test]
+    fn an_interface_may_have_any_name() {
+        let text =
+            "nameserver fe80::1%br-lan\nnameserver ns.test\nnameserver fe80::2%lo.100 # VLAN";
+        assert!(name_servers(text).eq(["fe80::1%br-lan", "fe80::2%lo.100"]));
+    }
+
+    #[test]
+    fn tcp_has_three_spellings() {
+        for option in ["use-vc", "usevc", "tcp"] {
+            assert!(parse(&format!("options rotate {option}"), "").is_tcp_only, "{option}");
+        }
+        assert!(!parse("search tcp\noptions rotate # tcp", "").is_tcp_only);
     }
 
     #[test]
