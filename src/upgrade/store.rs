@@ -5,6 +5,8 @@ use urd_wal::disk::{Disk, ReadDisk};
 
 use crate::tree::{self, STEP_BYTES, has_tree_format};
 
+pub(crate) const UNREADABLE_TREE: &str = "checkpoint.unreadable";
+
 /// Replaces a B+tree in the store's directory with the engine's files. They are written beside it,
 /// and one rename puts them in its place, so a power cut or a full disk loses nothing.
 ///
@@ -22,22 +24,28 @@ pub(crate) async fn convert_in_steps<D: Disk>(
     if !has_tree_format(disk).await? {
         return Ok(());
     }
-    // Remove the engine files that an interrupted conversion may have left.
-    urd_engine::remove_files(disk).await?;
     let mut warnings = Vec::new();
     let tree = tree::open(disk, CHECKPOINT_FILE, &mut warnings).await?;
     for warning in &warnings {
         tracing::warn!("{warning}");
     }
-    let converted = match tree {
-        Some(tree) => tree::convert(disk, tree, free_bytes, step_bytes).await?.install().await,
-        // Without a complete checkpoint, the store begins empty.
-        None => {
-            urd_engine::remove(disk, CHECKPOINT_FILE).await?;
-            urd_engine::open(disk).await
-        }
-    };
-    converted.map(drop)
+    let Some(tree) = tree else { return set_aside(disk).await };
+    // Remove the engine files that an interrupted conversion may have left.
+    urd_engine::remove_files(disk).await?;
+    tree::convert(disk, tree, free_bytes, step_bytes).await?.install().await.map(drop)
+}
+
+/// Lets the store begin empty, but keeps the tree under another name. A tree whose first checkpoint
+/// was interrupted looks just like one that has lost its meta pages, and may be the only copy.
+async fn set_aside<D: Disk>(disk: &D) -> Result<(), EngineError> {
+    let io_error = EngineError::of(disk, "rename", CHECKPOINT_FILE);
+    disk.rename(CHECKPOINT_FILE, UNREADABLE_TREE).await.map_err(&io_error)?;
+    tracing::warn!(
+        "{} has no complete checkpoint, and is kept as {UNREADABLE_TREE}. Delete it once the member \
+         runs with all its data",
+        disk.path(CHECKPOINT_FILE)
+    );
+    urd_engine::open(disk).await.map(drop)
 }
 
 /// Reads the store's directory of any release without changing it. A B+tree is converted in memory,

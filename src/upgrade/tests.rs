@@ -13,7 +13,7 @@ use urd_engine::{CHECKPOINT_FILE, Engine, EngineError};
 use urd_store::Store;
 use urd_wal::disk::memory::{MemoryDisk, Survival};
 
-use crate::store::convert_in_steps;
+use crate::store::{UNREADABLE_TREE, convert_in_steps};
 use crate::{BaseImport, CheckpointFile, convert_store, read_checkpoint_file, read_store};
 
 /// Small enough that a conversion takes several steps.
@@ -123,6 +123,18 @@ fn a_power_cut_in_a_conversion_loses_nothing() {
             let engine = convert_and_open(&disk.after_crash(survival, cut));
             assert_eq!(state(engine), LONG_KEYS.state, "operation {cut}, {survival:?}");
         }
+    }
+}
+
+#[test]
+fn a_tree_without_meta_pages_is_kept() {
+    let mut tree = FIRST_RELEASE.tree.to_vec();
+    tree[..2 * 4096].fill(0);
+    let disk = MemoryDisk::new(512);
+    disk.put(CHECKPOINT_FILE, tree.clone());
+    for _start in 0..2 {
+        assert_eq!(convert_and_open(&disk).statistics().checkpoint, 0);
+        assert!(disk.bytes(UNREADABLE_TREE) == tree);
     }
 }
 
