@@ -42,7 +42,8 @@ impl ArchiveQueue {
     /// Records that the member has applied all entries that were committed before `time`. Only this
     /// lets the time at which it applies an entry stand for that of the commit.
     pub fn confirm_current(&self, time: UtcTime) {
-        self.current_at.store(time.0, Relaxed);
+        let known = UtcTime(self.current_at.load(Relaxed));
+        self.current_at.store(newer_proof(known, time, UtcTime::now()).0, Relaxed);
     }
 
     /// The first entry that the raft log must keep, so that a crash leaves no gap in the archive.
@@ -84,5 +85,23 @@ impl ArchiveQueue {
     /// Blocks the archiver for `time`, or until many entries wait or the member stops.
     pub(super) fn pause(&self, time: Duration) {
         self.records.pause_until_size(time, ARCHIVE_QUEUE_WAKE_BYTES);
+    }
+}
+
+/// A read index that has waited through an election proves less than that election does. However, a
+/// `known` time in the future is from before the clock went back.
+fn newer_proof(known: UtcTime, confirmed: UtcTime, now: UtcTime) -> UtcTime {
+    if known <= now { known.max(confirmed) } else { confirmed }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_slow_proof_replaces_a_later_one_only_if_the_clock_went_back() {
+        let at =
+            |known, confirmed, now| newer_proof(UtcTime(known), UtcTime(confirmed), UtcTime(now)).0;
+        assert_eq!([at(5, 7, 9), at(7, 5, 9), at(20, 5, 9)], [7, 7, 5]);
     }
 }

@@ -288,8 +288,9 @@ pub trait ApplyObserver {
         is_own: bool,
     );
 
-    /// Called when this member has won an election, and repeatedly while it is the only one. Its next
-    /// own entry proves that no other leader had committed anything until now.
+    /// Called when this member has won an election and has sent no entry yet, and repeatedly while
+    /// it is the only member. Its next own entry proves that no later leader had committed anything
+    /// until now.
     fn leads(&mut self) {}
 
     /// The first entry that the log must keep, because the archive would need it after a crash.

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::task::{Poll, ready};
 
+use raft::StateRole;
 use raft::eraftpb::Entry;
 use urd_base::ids::{Index, Term};
 use urd_store::command::Batch;
@@ -45,7 +46,9 @@ impl AppliedState {
 
     pub(super) fn observe_leadership(&mut self, node: &RaftNode) {
         let Some(observer) = &mut self.observer else { return };
-        let leading_term = node.leads().then(|| node.term());
+        // Not `node.leads()`: that waits for the first commit, and the member may be paused and
+        // replaced before it reads the acknowledgements.
+        let leading_term = (node.raw.raft.state == StateRole::Leader).then(|| node.term());
         if leading_term.is_some() && (leading_term != self.leading_term || node.is_alone()) {
             observer.leads();
         }

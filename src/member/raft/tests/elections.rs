@@ -1,10 +1,15 @@
 //! Elections around membership changes, restarts and full disks.
 
-use urd_base::ids::MemberId;
+use std::cell::Cell;
+use std::rc::Rc;
+
+use bytes::Bytes;
+use urd_base::ids::{Index, MemberId, Revision, Term};
 use urd_proto::etcdserverpb::MemberRemoveRequest;
 use urd_store::command::Command;
 
 use super::group::Group;
+use crate::raft::replay::ApplyObserver;
 
 /// Two members, led by member 1.
 fn led_by_1() -> Group {
@@ -523,4 +528,38 @@ fn heartbeats_continue_while_the_commit_of_a_membership_change_is_written() {
     assert!(group.driver(2).node().committed() < group.driver(1).node().committed());
     pass(&mut group, 60);
     assert!((2..=3).any(|id| group.driver(id).node().leads()), "a stuck leader is replaced");
+}
+
+struct ElectionCounter(Rc<Cell<u32>>);
+
+impl ApplyObserver for ElectionCounter {
+    fn applied(&mut self, _: Index, _: Term, _: Option<Revision>, _: &[u8], _: Bytes, _: bool) {}
+
+    fn leads(&mut self) {
+        self.0.set(self.0.get() + 1);
+    }
+
+    fn needed(&self) -> Option<Index> {
+        None
+    }
+}
+
+/// The acknowledgements of the first entry may be of any age when the leader reads them, so the
+/// archive can only rely on a time before that entry was sent.
+#[test]
+fn the_observer_learns_of_an_election_before_the_first_commit() {
+    let mut group = Group::new(3);
+    let elections = Rc::new(Cell::new(0));
+    group.crash(1);
+    group.node(1).observer = Some(Box::new(ElectionCounter(Rc::clone(&elections))));
+    group.start(1);
+    while group.driver(1).node().leader().is_none() {
+        if group.network.is_empty() {
+            group.tick(1);
+        }
+        group.deliver(0, 0, 1);
+    }
+    assert_eq!((elections.get(), group.driver(1).node().leads()), (1, false));
+    group.deliver(0, 0, 1000);
+    assert_eq!((elections.get(), group.driver(1).node().leads()), (1, true));
 }

@@ -20,6 +20,7 @@ use urd_store::{CommandOutcome, CommandResponse, Store, View};
 use urd_wal::disk::memory::MemoryDisk;
 
 use crate::raft::message;
+use crate::raft::replay::ApplyObserver;
 use crate::raft::{Driver, DriverOptions, DriverOutput, Flow, PendingLogWrite};
 
 const BLOCK: u32 = 4096;
@@ -36,6 +37,8 @@ pub(super) struct Node {
     starts: u64,
     /// Whether writes stay in flight.
     pub(super) holds_writes: bool,
+    /// For the next start.
+    pub(super) observer: Option<Box<dyn ApplyObserver>>,
 }
 
 struct Running {
@@ -131,7 +134,10 @@ impl Group {
     /// Starts a new process with an empty disk.
     pub(super) fn add(&mut self, id: u64) {
         let disk = MemoryDisk::new(BLOCK);
-        self.nodes.insert(id, Node { disk, running: None, starts: 0, holds_writes: false });
+        self.nodes.insert(
+            id,
+            Node { disk, running: None, starts: 0, holds_writes: false, observer: None },
+        );
         self.start(id);
     }
 
@@ -169,7 +175,9 @@ impl Group {
             catch_up: crate::raft::CatchUpLimits::of_entries(self.catch_up_entries),
             flow: Flow::default(),
         };
-        let driver = GroupDriver::open(&options, log, &recovered, store).expect("a driver");
+        let driver =
+            GroupDriver::open_with_observer(&options, log, &recovered, store, node.observer.take())
+                .expect("a driver");
         node.running = Some(Running { driver, writes: VecDeque::new() });
         if alone {
             let own = Member { id, ..Member::default() };
