@@ -16,6 +16,12 @@ use super::failover::{Policy, Timeout, run_until};
 use super::http1::{HttpAnswer, HttpCause, HttpRequest, HttpSession};
 use super::{CALL_TIMEOUT, Client, ClientCall};
 
+/// A response of which only the head was read. Dropping it closes the connection.
+pub struct OpenPage {
+    pub status: u16,
+    _connection: Box<dyn Send>,
+}
+
 impl Client {
     /// Sends an HTTP GET for `path` to the cluster's current endpoint, and returns the response's
     /// body.
@@ -40,6 +46,30 @@ impl Client {
     ) -> ClientCall<'_, Result<HttpAnswer, Status>> {
         Box::pin(self.run_cancellable(async move |endpoints: Rc<Endpoints>| {
             endpoints.page(endpoint.as_deref(), &path, timeout).await
+        }))
+    }
+
+    /// Sends an HTTP GET to the endpoint with the URL `endpoint`, and returns once the head of the
+    /// response has arrived. The body is not read.
+    ///
+    /// # Errors
+    /// As for [`Client::page`].
+    pub fn begin_page(
+        &self,
+        endpoint: String,
+        path: String,
+        timeout: Duration,
+    ) -> ClientCall<'_, Result<OpenPage, Status>> {
+        Box::pin(self.run_cancellable(async move |endpoints: Rc<Endpoints>| {
+            let target = endpoints.target_with_url(&endpoint)?;
+            let begin = async {
+                let connector = target.http1_connector().for_http1();
+                let request = HttpRequest::new("GET", &path).encode(connector.authority())?;
+                let mut session = HttpSession::new(connector.connect().await?);
+                let status = session.send_for_status(&request).await?;
+                Ok(OpenPage { status, _connection: Box::new(session) })
+            };
+            fetch_until(Instant::now() + timeout, &target, &path, begin).await
         }))
     }
 
@@ -84,18 +114,30 @@ impl Endpoints {
         let deadline = Instant::now() + timeout;
         let target = match endpoint {
             None => Arc::clone(&self.connection(Timeout::Deadline(deadline)).await?.target),
-            Some(url) => {
-                let found = self.policy.targets().into_iter().find(|it| it.url.as_str() == url);
-                found.ok_or_else(|| Status::unavailable(format!("{url} is not an endpoint")))?
-            }
+            Some(url) => self.target_with_url(url)?,
         };
         let request = HttpRequest::new("GET", path);
-        let action = format!("fetch {path} from {}", target.url);
-        run_until(deadline, send_once(target.http1_connector(), &request))
-            .await
-            .ok_or_else(|| Status::deadline_exceeded(format!("{action}: no response in time")))?
-            .map_err(|error| Status::unavailable(format!("{action}: {error}")))
+        fetch_until(deadline, &target, path, send_once(target.http1_connector(), &request)).await
     }
+
+    fn target_with_url(&self, url: &str) -> Result<Arc<Target>, Status> {
+        let found = self.policy.targets().into_iter().find(|it| it.url.as_str() == url);
+        found.ok_or_else(|| Status::unavailable(format!("{url} is not an endpoint")))
+    }
+}
+
+/// `target` and `path` are only used in errors.
+async fn fetch_until<T>(
+    deadline: Instant,
+    target: &Target,
+    path: &str,
+    request: impl Future<Output = std::io::Result<T>>,
+) -> Result<T, Status> {
+    let action = format!("fetch {path} from {}", target.url);
+    run_until(deadline, request)
+        .await
+        .ok_or_else(|| Status::deadline_exceeded(format!("{action}: no response in time")))?
+        .map_err(|error| Status::unavailable(format!("{action}: {error}")))
 }
 
 /// Sends one HTTP/1.1 request on a new connection. The caller must apply a timeout.

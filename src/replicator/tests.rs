@@ -27,7 +27,7 @@ use super::proposals::Proposals;
 use super::*;
 use urd_api::migration::Migration;
 use urd_api::migration::source::{
-    HttpAnswer, PerEndpoint, Responses, SourceCall, SourceLink, UnusableEndpoint,
+    HttpAnswer, OpenPage, PerEndpoint, Responses, SourceCall, SourceLink, UnusableEndpoint,
 };
 
 /// A leader whose log has space for all steps but those with changes.
@@ -134,6 +134,10 @@ impl SourceLink for Silent {
     }
 
     fn metrics(&self) -> SourceCall<'_, PerEndpoint<Bytes>> {
+        Box::pin(pending())
+    }
+
+    fn begin_page(&self, _: String, _: String) -> SourceCall<'_, Result<OpenPage, Status>> {
         Box::pin(pending())
     }
 

@@ -9,6 +9,7 @@ use futures_lite::{Stream, StreamExt};
 use prost::Message;
 use urd_base::error::Rejected;
 use urd_base::ids::{LeaseId, Revision};
+pub use urd_client::get::OpenPage;
 pub use urd_client::http1::HttpAnswer;
 use urd_proto::etcdserverpb::{
     AuthenticateRequest, AuthenticateResponse, HashKvResponse, LeaseKeepAliveRequest,
@@ -82,6 +83,13 @@ pub trait SourceLink: Send + Sync {
         path: String,
         timeout: Duration,
     ) -> SourceCall<'_, Result<HttpAnswer, Status>>;
+
+    /// Like `page`, but returns once the head of the response has arrived.
+    fn begin_page(
+        &self,
+        endpoint: String,
+        path: String,
+    ) -> SourceCall<'_, Result<OpenPage, Status>>;
 
     /// Uses only endpoints of the cluster with this id from now on.
     fn stay_with(&self, cluster: u64);

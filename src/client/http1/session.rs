@@ -71,11 +71,16 @@ impl<S: AsyncRead + AsyncWrite + Unpin> HttpSession<S> {
         answer.map_err(|error| write_result.err().unwrap_or(error))
     }
 
+    /// Sends an encoded request, and reads only the head of the response. Returns its status.
+    pub(crate) async fn send_for_status(&mut self, request: &[u8]) -> io::Result<u16> {
+        self.write(request).await?;
+        read_status(&mut self.stream).await
+    }
+
     /// Sends an encoded `CONNECT` request to a proxy, and returns the stream, which then leads to
     /// the requested server.
     pub(super) async fn into_tunnel(mut self, request: &[u8]) -> io::Result<S> {
-        self.write(request).await?;
-        match read_status(&mut self.stream).await? {
+        match self.send_for_status(request).await? {
             200..300 => Ok(self.stream.into_inner()),
             status => Err(io::Error::other(format!("it responds {status} to CONNECT"))),
         }

@@ -6,7 +6,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_lite::{StreamExt, stream};
 use urd_api::migration::source::{
-    HttpAnswer, PerEndpoint, Responses, SourceCall, SourceClient, SourceLink, UnusableEndpoint,
+    CALL_TIMEOUT, HttpAnswer, OpenPage, PerEndpoint, Responses, SourceCall, SourceClient,
+    SourceLink, UnusableEndpoint,
 };
 use urd_base::ids::{LeaseId, Revision};
 use urd_client::{Client, EndpointError, Metadata, Raw};
@@ -92,6 +93,14 @@ impl SourceLink for ClientLink {
 
     fn metrics(&self) -> SourceCall<'_, PerEndpoint<Bytes>> {
         Box::pin(self.0.get_each("/metrics"))
+    }
+
+    fn begin_page(
+        &self,
+        endpoint: String,
+        path: String,
+    ) -> SourceCall<'_, Result<OpenPage, Status>> {
+        Box::pin(async move { Ok(self.0.begin_page(endpoint, path, CALL_TIMEOUT).await?) })
     }
 
     fn page(

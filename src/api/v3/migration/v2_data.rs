@@ -16,13 +16,13 @@ use urd_rpc::method::Method;
 use urd_rpc::status::Status;
 use urd_store::migration::Phase;
 
-use crate::migration::source::{CALL_TIMEOUT, HttpAnswer, PAGE_TIMEOUT, SourceClient};
+use crate::migration::source::{CALL_TIMEOUT, HttpAnswer, PAGE_TIMEOUT, SourceClient, gauge};
 use crate::node::LogAccess;
 
 const MONITOR_INTERVAL: Duration = Duration::from_secs(10);
 /// etcd 3.6 has removed the v2 API.
 const LAST_MINOR_WITH_V2: u32 = 5;
-/// Another watcher may leave just as ours arrives, so that their number does not grow.
+/// Another watcher may leave just as ours arrives, which spoils the count.
 const WATCH_ATTEMPTS: usize = 3;
 
 /// How the source was found to have no v2 data.
@@ -197,30 +197,44 @@ impl<N: LogAccess> V2Api<'_, N> {
     }
 
     /// `None` if the remaining events are etcd's own, such as those of its members. The watch then
-    /// gets no response, but neither does one that is lost or delayed. The difference is that etcd
-    /// counts a watcher only after it has searched its history in vain.
+    /// gets no event, but neither does one that is lost or delayed, so silence proves nothing.
     async fn event_after(&self, index: u64) -> Result<Option<Value>, V2Problem> {
         let path = format!("/v2/keys/?wait=true&recursive=true&waitIndex={}", index + 1);
         for _ in 0..WATCH_ATTEMPTS {
-            let watchers_before = self.watchers().await?;
-            let watch = async { Ok::<_, V2Problem>(Some(self.get(&path).await?)) };
-            let mut is_counted = false;
-            let count = async {
+            let watch = async { self.get(&path).await.map(Some) };
+            let silence = async {
                 self.node.sleep(PAGE_TIMEOUT).await;
-                is_counted = self.watchers().await? > watchers_before;
                 Ok(None)
             };
-            let answer = or(watch, count).await?;
-            match answer {
+            match or(watch, silence).await? {
                 Some(answer) if answer.status == 400 => {
                     return Err(self.unknown("has had too many v2 writes to rule out hidden keys"));
                 }
                 Some(answer) => return self.parse(&answer).map(Some),
-                None if is_counted => return Ok(None),
+                None if self.is_proven_to_wait(&path).await? => return Ok(None),
                 None => {}
             }
         }
-        Err(self.unknown("does not respond to the search for hidden keys"))
+        Err(self.unknown("has not confirmed the search for hidden keys"))
+    }
+
+    /// Whether etcd has no event for the watch at `path`. It counts each watch request, but counts a
+    /// watcher only after it has searched its history in vain, and then sends the response's head.
+    /// So ours is among the counted requests, and is waiting if all of them have become watchers.
+    async fn is_proven_to_wait(&self, path: &str) -> Result<bool, V2Problem> {
+        let requests_before = self.watch_requests().await?;
+        let watchers_before = self.watchers().await?;
+        let watch =
+            self.client.link().begin_page(self.endpoint.to_owned(), path.to_owned()).await?;
+        let new_watchers = self.watchers().await?.saturating_sub(watchers_before);
+        let new_requests = self.watch_requests().await?.saturating_sub(requests_before);
+        Ok(watch.status == 200 && new_requests > 0 && new_watchers == new_requests)
+    }
+
+    async fn watch_requests(&self) -> Result<u64, V2Problem> {
+        let page = self.get("/metrics").await?;
+        gauge(&page.body, "etcd_debugging_store_watch_requests_total")
+            .ok_or_else(|| self.unknown("does not count its v2 watches at /metrics"))
     }
 
     async fn watchers(&self) -> Result<u64, V2Problem> {

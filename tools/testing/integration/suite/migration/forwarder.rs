@@ -28,6 +28,8 @@ enum Gate {
     Open,
     ClosesAt(Vec<u8>),
     Closed,
+    /// Swallows the requests that contain these bytes, and passes the others.
+    Loses(Vec<u8>),
 }
 
 async fn copy_through(
@@ -38,6 +40,9 @@ async fn copy_through(
     let mut buffer = vec![0; 64 << 10];
     while let length @ 1.. = from.read(&mut buffer).await? {
         let has = |bytes: &[u8]| buffer[..length].windows(bytes.len()).any(|it| it == bytes);
+        if matches!(&*gate.borrow(), Gate::Loses(bytes) if has(bytes)) {
+            continue;
+        }
         if matches!(&*gate.borrow(), Gate::ClosesAt(bytes) if has(bytes)) {
             gate.send_replace(Gate::Closed);
         }
@@ -97,6 +102,10 @@ impl Forwarder {
         until("the request is sent", async || *self.gate.borrow() == Gate::Closed).await;
         action.await;
         self.gate.send_replace(Gate::Open);
+    }
+
+    pub(super) fn lose_requests_with(&self, bytes: &[u8]) {
+        self.gate.send_replace(Gate::Loses(bytes.to_vec()));
     }
 
     /// Ends all connections and refuses new ones.

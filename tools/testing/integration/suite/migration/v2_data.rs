@@ -2,6 +2,9 @@
 
 use std::time::Duration;
 
+use tokio::io::AsyncWriteExt;
+use tokio::net::TcpStream;
+
 use super::forwarder::Forwarder;
 use super::pair::{first_alarm, follower_of, migrate, until, wait_until_ready};
 use super::users::{PASSWORD, enable_authentication};
@@ -68,10 +71,23 @@ async fn a_stalled_search_does_not_rule_out_hidden_keys() {
     let link = Forwarder::to(etcd.endpoint()).await;
     let urd = follower_of(&link.endpoint).start();
     wait_until_ready(&urd).await;
-    let stall = link.before(b"wait=true".to_vec(), tokio::time::sleep(Duration::from_secs(3)));
-    let ((), outcome) = tokio::join!(stall, migrate(&urd, &DRY_RUN));
-    let refusal = outcome.expect_err("a refusal");
-    assert!(refusal.contains("v2 keys") || refusal.contains("cannot tell"), "{refusal}");
+    link.lose_requests_with(b"wait=true");
+    // Other watchers keep arriving, so etcd's count of them grows as if for ours.
+    let add_watchers = async {
+        let mut others = Vec::new();
+        for _ in 0..200 {
+            let mut other = TcpStream::connect(etcd.endpoint()).await.expect("connect");
+            let watch = b"GET /v2/keys/other?wait=true HTTP/1.1\r\nHost: localhost\r\n\r\n";
+            other.write_all(watch).await.expect("send a watch");
+            others.push(other);
+            tokio::time::sleep(Duration::from_millis(500)).await;
+        }
+    };
+    let refusal = tokio::select! {
+        outcome = migrate(&urd, &DRY_RUN) => outcome.expect_err("a refusal"),
+        () = add_watchers => panic!("the search does not end"),
+    };
+    assert!(refusal.contains("cannot tell") && refusal.contains("--without-v2"), "{refusal}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -9,8 +9,8 @@ use futures_lite::{StreamExt, stream};
 use prost::Message;
 use tokio::sync::mpsc;
 use urd_api::migration::source::{
-    CALL_TIMEOUT, HttpAnswer, PerEndpoint, Responses, SourceCall, SourceClient, SourceLink,
-    UnusableEndpoint,
+    CALL_TIMEOUT, HttpAnswer, OpenPage, PerEndpoint, Responses, SourceCall, SourceClient,
+    SourceLink, UnusableEndpoint,
 };
 use urd_base::ids::{LeaseId, Revision};
 use urd_base::mutex::Mutex;
@@ -119,6 +119,10 @@ impl SourceLink for Link {
 
     fn metrics(&self) -> SourceCall<'_, PerEndpoint<Bytes>> {
         Box::pin(async { vec![(self.endpoints().to_owned(), Err("it has no metrics".to_owned()))] })
+    }
+
+    fn begin_page(&self, _: String, _: String) -> SourceCall<'_, Result<OpenPage, Status>> {
+        Box::pin(async { Err(no_response()) })
     }
 
     fn page(
