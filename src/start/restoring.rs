@@ -34,6 +34,35 @@ enum Backup {
     Snapshot(Box<Database>),
 }
 
+/// The archive that this member writes to.
+struct OwnArchive {
+    location: String,
+    must_be_readable: bool,
+}
+
+impl OwnArchive {
+    /// `None` also if its directory does not exist yet.
+    fn of(config: &Config) -> Option<Self> {
+        let destination = &config.archive.as_ref()?.destination;
+        let is_missing = |path: &Path| path.try_exists().is_ok_and(|exists| !exists);
+        if matches!(destination, Destination::Directory(path) if is_missing(path)) {
+            return None;
+        }
+        let must_be_readable = config.unattended.requires_empty_archive;
+        Some(Self { location: destination.to_string(), must_be_readable })
+    }
+
+    /// The error is the text of a refusal.
+    fn list(&self) -> Result<ArchiveSource, String> {
+        ArchiveSource::open(Path::new(&self.location), None).map_err(|error| {
+            format!(
+                "cannot tell whether there is a backup: {error}. Make the archive readable, or \
+                 correct its location"
+            )
+        })
+    }
+}
+
 /// Restores the data directory from `--restore-from`, unless the cluster runs already. An error
 /// leaves no files.
 pub fn run(config: &Config, start: StartContext<'_>) -> Result<(), RunError> {
@@ -42,7 +71,8 @@ pub fn run(config: &Config, start: StartContext<'_>) -> Result<(), RunError> {
     // List the archive first, and then ask the peers whether the cluster already runs. If it does
     // not, the listing cannot contain files that the restored cluster has uploaded.
     let thread_restore = restore.clone();
-    let backup = stop.run_on_thread(move || open_backup(&thread_restore))?;
+    let own_archive = OwnArchive::of(config);
+    let backup = stop.run_on_thread(move || open_backup(&thread_restore, own_archive.as_ref()))?;
     if joins_running_cluster(config, start)? {
         tracing::info!(
             "ignoring --restore-from: the cluster is running, and this member will get its data \
@@ -80,16 +110,12 @@ pub fn run(config: &Config, start: StartContext<'_>) -> Result<(), RunError> {
 /// that joins a running cluster, begins no cluster and passes. Returns whether it has passed only
 /// because the cluster runs.
 pub fn require_empty_archive(config: &Config, start: StartContext<'_>) -> Result<bool, RunError> {
-    let Some(archive) = &config.archive else { return Ok(false) };
-    if !config.unattended.requires_empty_archive || start.restarter.had_opened_data() {
+    let Some(archive) = OwnArchive::of(config) else { return Ok(false) };
+    if !archive.must_be_readable || start.restarter.had_opened_data() {
         return Ok(false);
     }
-    let is_missing = |path: &Path| path.try_exists().is_ok_and(|exists| !exists);
-    if matches!(&archive.destination, Destination::Directory(path) if is_missing(path)) {
-        return Ok(false);
-    }
-    let location = archive.destination.to_string();
-    let find_refusal = move || match ArchiveSource::open(Path::new(&location), None) {
+    let location = archive.location.clone();
+    let find_refusal = move || match archive.list() {
         Ok(source) if source.catalogue().series().is_empty() => None,
         Ok(_) => Some(format!(
             "{location} has a backup, and no member has data. If the data directory is on a volume \
@@ -97,9 +123,7 @@ pub fn require_empty_archive(config: &Config, start: StartContext<'_>) -> Result
              restore the backup with --restore-from (the chart's value `restore`), or start an \
              empty cluster with another prefix or directory"
         )),
-        Err(error) => Some(format!(
-            "cannot tell whether there is a backup: {error}. Make the archive readable, or correct its location"
-        )),
+        Err(reason) => Some(reason),
     };
     // Another thread lists the archive, so that a signal can end the start meanwhile.
     let Some(reason) = start.stop.run_on_thread(find_refusal)? else { return Ok(false) };
@@ -128,24 +152,24 @@ impl From<NewMemberError> for RunError {
 }
 
 /// Opens the backup of `--restore-from`: a file is a snapshot, and any other place an archive.
-fn open_backup(restore: &Restore) -> Result<Backup, RunError> {
+fn open_backup(restore: &Restore, own_archive: Option<&OwnArchive>) -> Result<Backup, RunError> {
     let Restore { location, identity: decryption_identity, timeline, target } = restore;
     if !Path::new(location).is_file() {
         let source = ArchiveSource::open(Path::new(location), decryption_identity.as_deref())
             .map_err(restore_error)?;
         return Ok(Backup::Archive(Box::new(source.with_timeline(timeline.clone()))));
     }
-    if decryption_identity.is_some()
-        || timeline.is_some()
-        || *target != catalogue::RestoreTarget::Newest
-    {
+    if decryption_identity.is_some() || *target != catalogue::RestoreTarget::Newest {
         return Err(RunError::Restore(format!(
-            "{location} is a snapshot: --restore-identity, --restore-timeline and --restore-to need an archive. Leave them out to \
+            "{location} is a snapshot: --restore-identity and --restore-to need an archive. Leave them out to \
              restore the snapshot"
         )));
     }
     let database = Database::open(Path::new(location));
     let database = database.map_err(|error| RunError::Restore(format!("{location}: {error}")))?;
+    if let Some(archive) = own_archive {
+        refuse_superseded_snapshot(&database, restore, archive)?;
+    }
     Ok(Backup::Snapshot(Box::new(database)))
 }
 
@@ -197,8 +221,7 @@ fn from_archive(
 }
 
 /// Fails if clients have written to a cluster that was restored to the same entry. `--restore-to`
-/// is then presumably left over from that restore, and would discard their writes. Naming that
-/// cluster's timeline permits one more restore, because that one starts a newer timeline.
+/// is then presumably left over from that restore, and would discard their writes.
 fn refuse_repetition(
     source: &ArchiveSource,
     wanted: &Restore,
@@ -214,17 +237,64 @@ fn refuse_repetition(
                 .descent()
                 .is_some_and(|it| it.parent == Some(parent) && it.branch_index == index)
     };
-    let Some(earlier) = source.catalogue().series().into_iter().rfind(is_earlier_restore) else {
-        return Ok(());
+    require_consent(
+        source.catalogue().series().into_iter().rfind(is_earlier_restore),
+        wanted,
+        "a cluster has been restored to this moment before",
+        "remove --restore-to",
+    )
+}
+
+/// Fails if the newest data in the member's archive are of a cluster that is not the snapshot's,
+/// nor one that it descends from. That cluster has presumably been restored from this snapshot. The
+/// archive cannot prove it, because a snapshot of etcd has no timeline to branch from.
+fn refuse_superseded_snapshot(
+    database: &Database,
+    wanted: &Restore,
+    archive: &OwnArchive,
+) -> Result<(), RunError> {
+    let source = match archive.list() {
+        Ok(source) => source,
+        Err(reason) if archive.must_be_readable => {
+            return Err(RunError::Restore(format!(
+                "{reason}, or set --require-empty-archive=false"
+            )));
+        }
+        Err(_) => return Ok(()),
     };
-    let timeline = earlier.id().timeline;
+    // The restore itself reports a damaged snapshot.
+    let Ok(taken) = history::Taken::read(database) else { return Ok(()) };
+    let has_timeline = |timeline| {
+        taken.as_ref().is_some_and(|history::Taken { history, .. }| {
+            history.timeline == timeline || history.branches.iter().any(|it| it.parent == timeline)
+        })
+    };
+    let is_used = |series: &&Series| series.newest().restore_priority == RestorePriority::Used;
+    let newest = source.catalogue().series().into_iter().rfind(is_used);
+    require_consent(
+        newest.filter(|series| !has_timeline(series.id().timeline)),
+        wanted,
+        &format!("{} has another cluster than that of the snapshot", archive.location),
+        "set --restore-from to that archive",
+    )
+}
+
+/// Fails if the restore would discard the writes in the series `discarded`, unless
+/// `--restore-timeline` names it. That permits only one restore, which starts a newer timeline.
+fn require_consent(
+    discarded: Option<&Series>,
+    wanted: &Restore,
+    reason: &str,
+    remedy: &str,
+) -> Result<(), RunError> {
+    let Some(timeline) = discarded.map(|series| series.id().timeline) else { return Ok(()) };
     if wanted.timeline.as_ref().is_some_and(|name| name.starts_with(&timeline.to_string())) {
         return Ok(());
     }
     Err(RunError::Restore(format!(
-        "a cluster has been restored to this moment before, and its later writes would be lost. To \
-         keep them, remove --restore-to (in the chart, set restore=newest). To discard them, set \
-         --restore-timeline={timeline} (in the chart's extraArgs)"
+        "{reason}, and its later writes would be lost. To keep them, {remedy} (in the chart, set \
+         restore=newest). To discard them, set --restore-timeline={timeline} for this start (in the \
+         chart's extraArgs)"
     )))
 }
 
