@@ -33,6 +33,7 @@ mod discovery;
 mod early_probes;
 mod error;
 mod first_flags;
+pub mod force_once;
 pub mod in_place;
 pub mod listeners;
 pub mod member_list;

@@ -30,7 +30,7 @@ use crate::listeners::certificates::Certificates;
 use crate::listeners::listen::{self, Listeners, Listening};
 use crate::repair::restart::Restarter;
 use crate::repair::session::{self, RepairEnd};
-use crate::{apart, contents, restoring, survivor};
+use crate::{apart, contents, force_once, restoring, survivor};
 
 /// A member that is ready to be served. Its data directory is locked, but its checkpoint and log
 /// are not open yet.
@@ -53,6 +53,8 @@ pub struct PreparedMember {
     pub stop: Stop,
     /// Whether this start has converted the data of an etcd.
     pub has_taken_over: bool,
+    /// Whether `--force-new-cluster` was given. `config` says whether this start forces a cluster.
+    pub has_force_flag: bool,
 }
 
 /// Runs a prepared member's shards until the member ends.
@@ -106,11 +108,13 @@ pub(crate) fn run_with(
     let manager = ServiceManager::of_environment();
     let mut config = contents::with_default_data_dir(config);
     contents::check_default_data_dir(&config)?;
+    let has_force_flag = config.force_new_cluster;
+    config.force_new_cluster = has_force_flag && !force_once::is_spent(&config.state_dir());
     config.force_new_cluster |= survivor::must_force_new_cluster(&config);
     let restarter = Restarter::start(config.engine_dir(), stop).map_err(SystemError::Signals)?;
     // A restart for a repair must not force a new cluster again.
     config.force_new_cluster &= !restarter.had_opened_data();
-    let ended = start(&config, stop, &manager, &restarter, converted_data, serve);
+    let ended = start(&config, has_force_flag, stop, &manager, &restarter, converted_data, serve);
     match &ended {
         Ok(MemberEnd::Removed) => {}
         Ok(MemberEnd::Stopped) | Err(RunError::Stopped) => restarter.restart_if_needed(None),
@@ -174,6 +178,7 @@ fn conclude(
 /// Performs the startup steps, and then serves until the member stops.
 fn start(
     config: &Config,
+    has_force_flag: bool,
     stop: &Stop,
     manager: &ServiceManager,
     restarter: &Arc<Restarter>,
@@ -266,6 +271,7 @@ fn start(
         restarter: Arc::clone(restarter),
         stop: stop.clone(),
         has_taken_over: takes_over,
+        has_force_flag,
     };
     survivor::watch(config, &member.publication, stop)
         .map_err(|error| SystemError::Executor { what: error.to_string() })?;

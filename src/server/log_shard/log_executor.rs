@@ -34,7 +34,7 @@ use urd_start::admission_io::announcements::Announcer;
 use urd_start::admission_io::disk_file;
 use urd_start::admission_io::roster::{OpenMember, Roster};
 use urd_start::listeners::peer_port;
-use urd_start::{PreparedMember, RunError, member_list, survivor};
+use urd_start::{PreparedMember, RunError, force_once, member_list, survivor};
 use urd_store::View;
 use urd_system::memory_pressure::Prefetcher;
 
@@ -192,6 +192,7 @@ impl LogExecutor {
                 survivor::mark_name_used(config);
             }
         }
+        force_once::record_start(&config.state_dir(), self.prepared.has_force_flag)?;
         Ok(data)
     }
 

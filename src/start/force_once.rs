@@ -1,0 +1,38 @@
+//! `--force-new-cluster` acts only at the first of consecutive starts that have the flag.
+//!
+//! A flag that was left in a unit file would otherwise discard the writes that the other members
+//! have taken while this one was down.
+
+use std::path::Path;
+
+use urd_base::files::remove_if_present;
+
+use crate::data_dir::{self, DataDirError, io_error};
+
+/// The marker in the state directory that says that the last start had the flag.
+const MARKER: &str = "forced";
+
+/// Whether a start that has the flag must ignore it.
+pub(crate) fn is_spent(state_dir: &Path) -> bool {
+    let is_spent = state_dir.join(MARKER).exists();
+    if is_spent {
+        tracing::warn!(
+            "ignoring --force-new-cluster, because the last startup had it too: remove the flag. \
+             To force the cluster again, start this member once without it, and then with it"
+        );
+    }
+    is_spent
+}
+
+/// Call it once the flag has had its effect, and before the member runs raft.
+pub fn record_start(state_dir: &Path, has_flag: bool) -> Result<(), DataDirError> {
+    let marker = state_dir.join(MARKER);
+    match (has_flag, marker.exists()) {
+        (true, false) => data_dir::replace(state_dir, MARKER, b""),
+        (false, true) => {
+            remove_if_present(&marker).map_err(|source| io_error("remove", &marker, source))?;
+            data_dir::sync(state_dir)
+        }
+        _ => Ok(()),
+    }
+}
