@@ -21,6 +21,13 @@ macro_rules! rare_paths {
         impl RarePath {
             pub const ALL: &[Self] = &[$($(Self::$name,)*)*];
 
+            /// The folder of the code that has the mark.
+            pub fn folder(self) -> &'static str {
+                match self {
+                    $($(Self::$name => $folder,)*)*
+                }
+            }
+
             pub fn sentence(self) -> &'static str {
                 match self {
                     $($(Self::$name => $sentence,)*)*
@@ -102,6 +109,18 @@ rare_paths! {
         DamageInJob: "A member ends, because a checkpoint, a merge or a rewrite meets damage.",
         StopForRepair: "A member with known damage may stop, because the others are a majority.",
         ServingWithDamage: "A member with known damage serves on, because the others need it.",
+    }
+    "src/member/admission" {
+        CommittedProof: "A newcomer may take its id, because the leader has committed its directory.",
+        UnanimousProof: "A newcomer takes its id, because every other voter has responded.",
+        RepeatedJoin: "A member that has never served asks to start over on another directory.",
+        ListedPeer: "A newcomer asks a member that its flags do not name.",
+        BootstrapByMajority: "A bootstrap may begin although an initial member is absent.",
+        WaitForInitialMembers: "A bootstrap waits for an initial member.",
+        WaitForProof: "A newcomer has no proof, and waits for a leader or for all voters.",
+        WaitForOtherLog: "A restored member waits, because its cluster runs with other data.",
+        WaitAfterRepeatedRestore: "A restored member waits, because the cluster of an earlier restore has gone on.",
+        WaitForMetCluster: "No empty cluster begins, because a newcomer has found its cluster running.",
     }
     "src/api" {
         DamageInRead: "A read for a client or a watcher meets damage.",

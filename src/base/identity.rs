@@ -32,6 +32,14 @@ pub struct InitialMember {
     pub peer_urls: Vec<String>,
 }
 
+/// `--bootstrap-with`: which of the initial members must be present for an empty cluster to begin.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum BootstrapWith {
+    All,
+    /// As in etcd. A majority whose volumes are not mounted then serves an empty database.
+    Majority,
+}
+
 /// Returns the id of a member that is added to a running cluster at the Unix time `seconds`.
 pub fn added_member_id(peer_urls: &[impl AsRef<str>], seconds: u64) -> MemberId {
     member_id(peer_urls, &seconds.to_string())

@@ -6,6 +6,7 @@ use std::num::NonZeroUsize;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use urd_base::identity::BootstrapWith;
 use urd_base::limits;
 use urd_base::url::Url;
 use urd_runtime::Io;
@@ -67,6 +68,7 @@ pub(super) fn config(
         quota_bytes: quota_bytes(settings)?,
         auto_disarm: settings.read("auto-disarm", values::boolean)?,
         scrub_interval: settings.read("scrub-interval", values::duration_with_days)?,
+        bootstrap_with: bootstrap_with(settings),
         auto_rejoin: settings.read("auto-rejoin", values::boolean)?,
         reinstate: settings.read("reinstate", values::boolean)?,
         unattended: unattended::build(settings, warnings)?,
@@ -153,6 +155,13 @@ fn initial_cluster_state(settings: &FlagValues) -> ClusterState {
     match settings.text("initial-cluster-state") {
         "existing" => ClusterState::Existing,
         _ => ClusterState::New,
+    }
+}
+
+fn bootstrap_with(settings: &FlagValues) -> BootstrapWith {
+    match settings.text("bootstrap-with") {
+        "majority" => BootstrapWith::Majority,
+        _ => BootstrapWith::All,
     }
 }
 

@@ -62,7 +62,7 @@ use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use urd_base::identity::{self, InitialMember, MemberIdentity};
+use urd_base::identity::{self, BootstrapWith, InitialMember, MemberIdentity};
 use urd_base::ids::MemberId;
 use urd_base::url::{Url, texts};
 use urd_settings::source::SourceCluster;
@@ -73,6 +73,7 @@ pub use self::failure::ConfigFailure;
 pub use self::listen_url::{ListenAddress, ListenUrl};
 pub use self::load::LoadedCommand;
 pub use self::origin::FlagOrigin;
+pub use self::table::DEFAULT_PEER_URL;
 pub use self::tls::Tls;
 
 /// The configuration of a member. Each field is a flag or a group of flags.
@@ -156,6 +157,7 @@ pub struct Config {
     pub auto_disarm: bool,
     /// `--scrub-interval`: how often all files are read to find damage; zero means only on request.
     pub scrub_interval: Duration,
+    pub bootstrap_with: BootstrapWith,
     /// `--auto-rejoin`: whether a member that starts with an empty data directory replaces its
     /// former membership.
     pub auto_rejoin: bool,

@@ -70,9 +70,12 @@ const fn refused(name: &'static str, kind: FlagKind, why: &'static str) -> Flag 
     Flag { name, kind, default: "", support: Support::Refused { why }, values_without_warning }
 }
 
+pub const DEFAULT_PEER_URL: &str = "http://localhost:2380";
+
 /// The names of the flags that no etcd has.
 pub(super) const URD_ONLY_FLAGS: &str = "
     arbiter archive-dir archive-interval archive-recipient archive-retention archive-url audit-log auto-disarm auto-rejoin
+    bootstrap-with
     carried-etcd client-cert-allowed-cn client-skip-client-san-verification compress-values cpus enable-console
     from-etcd-version
     initial-root-password-file io leader-priority leader-silence-timeout learner-serves-clients memory-limit migrate-from
@@ -107,7 +110,7 @@ pub(super) const FLAGS: &[Flag] = &[
         "URLs to listen on for clients: gRPC, and also HTTP unless --listen-client-http-urls is set."),
     used(Member, "listen-client-http-urls", Urls, "",
         "URLs to listen on for HTTP clients. If set, --listen-client-urls serves only gRPC."),
-    used(Member, "listen-peer-urls", Urls, "http://localhost:2380",
+    used(Member, "listen-peer-urls", Urls, DEFAULT_PEER_URL,
         "URLs to listen on for connections from other members."),
     used(Member, "listen-metrics-urls", Urls, "",
         "Additional URLs that serve metrics and health checks."),
@@ -192,7 +195,7 @@ pub(super) const FLAGS: &[Flag] = &[
         "Timeline for --restore-from, as shown by `urdutl archive list` (empty: the latest). With a snapshot, the one to discard."),
     used(Member, "config-file", Text, "",
         "Path to a YAML configuration file. It replaces etcd's flags and variables."),
-    used(Clustering, "initial-advertise-peer-urls", Urls, "http://localhost:2380",
+    used(Clustering, "initial-advertise-peer-urls", Urls, DEFAULT_PEER_URL,
         "URLs at which other members reach this one."),
     used(Clustering, "advertise-client-urls", Urls, "http://localhost:2379",
         "URLs at which clients reach this member; required with --listen-client-urls."),
@@ -200,8 +203,10 @@ pub(super) const FLAGS: &[Flag] = &[
         "Members to bootstrap the cluster with, as NAME=URL,... (empty: only this member)."),
     used(Clustering, "initial-cluster-state", Choice(&["new", "existing"]), "new",
         "Whether the member creates a cluster (new) or joins one (existing) at its first startup."),
+    used(Clustering, "bootstrap-with", Choice(&["all", "majority"]), "all",
+        "Initial members that a new cluster waits for. A majority may begin empty beside existing data."),
     used(Clustering, "auto-rejoin", Bool, "false",
-        "Rejoin automatically after losing the disk. Set on all members; bootstrap then waits for all."),
+        "Rejoin automatically after losing the disk. Set on all members."),
     used(Clustering, "reinstate", Bool, "false",
         "Let a superseded member serve until it meets the other cluster again. Stop that cluster first."),
     used(Clustering, "reset-when-removed", Bool, "false",
@@ -224,7 +229,7 @@ pub(super) const FLAGS: &[Flag] = &[
         "Reject membership changes that would leave too few started members for a quorum."),
     used(Clustering, "max-learners", Integer, "1", "Maximum number of learners in the cluster."),
     used(Clustering, "force-new-cluster", Bool, "false",
-        "Recover from quorum loss: keep this member's data and remove all other members."),
+        "Recover from quorum loss: keep this member's data and remove all others. It acts only once."),
     used(Clustering, "corrupt-check-time", Duration, "0s",
         "How often the leader compares the members' hashes of the key history (0: never)."),
     used(Clustering, "compact-hash-check-time", Duration, "0s",

@@ -38,9 +38,7 @@ fn resets_when_removed(
     let has_auto_rejoin = settings.read("auto-rejoin", values::boolean)?;
     let resets = settings.read("reset-when-removed", |text| match values::boolean(text)? {
         true if !has_auto_rejoin => {
-            Err("it needs --auto-rejoin, so that the empty member does not bootstrap a new \
-                 cluster"
-                .to_owned())
+            Err("it needs --auto-rejoin, so that the empty member waits to be added".to_owned())
         }
         resets => Ok(resets),
     })?;

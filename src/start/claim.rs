@@ -22,7 +22,6 @@
 //! an interrupted join. The peers judge that in the handshake.
 
 use urd_base::identity::MemberIdentity;
-use urd_base::limits::PEER_RETRY_MAX;
 use urd_config::{ClusterState, Config, Discovery};
 use urd_member::admission::{Admitted, DirectoryIdentity, NewcomerPlan, NewcomerRole};
 use urd_rpc::Scope;
@@ -141,8 +140,6 @@ impl IdentityClaim {
             let plan = NewcomerPlan {
                 identity: identity.ids(),
                 bootstrap_peers: identity.initial_members.clone(),
-                // Members that were added after an earlier restore need time to dial this one.
-                patience: config.election_timeout.max(2 * PEER_RETRY_MAX),
                 ..session::newcomer_plan(config, NewcomerRole::BootstrapPeer)
             };
             let (_, record_with_log_id) = join_or_bootstrap(config, plan, restored, start)?;

@@ -185,7 +185,7 @@ pub(super) fn may_be_same_log(one: Option<LogId>, other: Option<LogId>) -> bool 
 }
 
 /// Names a log for operators. A log from etcd or an earlier release may have no id yet.
-pub(super) fn describe_log(log: Option<LogId>) -> String {
+fn describe_log(log: Option<LogId>) -> String {
     log.map_or_else(|| "data without an origin".to_owned(), |log| log.to_string())
 }
 

@@ -75,7 +75,7 @@ pub struct RunningMember {
     #[serde(rename = "founding")]
     pub bootstrap: Option<BootstrapDecision>,
     pub has_leader: bool,
-    /// The end of its log.
+    /// The end of its log. Only the previous release reads it, and requires it.
     pub last_index: u64,
     /// The member has stopped raft, so it is part of no quorum.
     pub is_superseded: bool,
@@ -89,13 +89,6 @@ pub struct RunningMember {
 impl RunningMember {
     pub(super) fn applied_index(&self) -> u64 {
         self.handshake_identity.nonces.applied
-    }
-
-    /// Whether any leader has reached this member of a bootstrapped log. Its first entry has a nonce.
-    pub(super) fn has_had_leader(&self) -> bool {
-        self.has_leader
-            || self.last_index != self.applied_index()
-            || !self.handshake_identity.nonces.newest.is_empty()
     }
 
     /// Whether the running `members` include a majority of the voters of `log`. Then that cluster

@@ -15,22 +15,17 @@
 //! 3. **Two members exchange nothing unless their [`HandshakeIdentity`]s agree** on the log id, on
 //!    the directory of each member that both know, and on their [`TermNonces`]. A member sends its
 //!    identity again when it changes.
-//! 4. **An empty directory never takes a member id that is known with another directory.** It
-//!    [replaces](rejoin) that member under a new id instead. The exception is an interrupted join
-//!    or restore on which no quorum depends. The new directory then succeeds the former one, which is refused.
+//! 4. **Silence proves nothing.** An empty cluster begins only with all initial members. A directory
+//!    takes a member id only with a proof that no quorum depends on another directory of that id
+//!    (`newcomer::joining`), or it [replaces](rejoin) the member under a new id.
 //! 5. **If two sides meet that could each have a quorum, one stops** ([`Encounters`]). A copy of
 //!    the data at another address stops nobody.
 //!
-//! # Limits
+//! # Limit
 //!
-//! - Without `--auto-rejoin`, an empty directory takes an id that no *reachable* member knows, as
-//!   in etcd. If only members that are down have met the former directory, its writes can be lost.
-//!   When those members return, rule 3 keeps them apart, with their data. With the flag, the
-//!   newcomer waits until all other voters have responded, or until a leader has written its
-//!   directory id to the log.
-//! - A copy of a directory has the id of its original. An older copy can form a majority with
-//!   lagging members or other copies, and so lose writes. The term nonces then keep it apart from
-//!   members that have applied those writes.
+//! A copy of a directory has the id of its original. An older copy can form a majority with lagging
+//! members or other copies, and so lose writes. The term nonces then keep it apart from members that
+//! have applied those writes.
 
 pub mod bootstrap;
 mod handshake_identity;
@@ -43,11 +38,16 @@ mod sides;
 mod standing;
 #[cfg(test)]
 mod tests;
+#[cfg(test)]
+mod worlds;
+
+pub use urd_base::identity::BootstrapWith;
 
 pub use self::handshake_identity::{HandshakeIdentity, IdentityMismatch};
 pub use self::messages::{AdmissionRequest, AdmissionResponse, BootstrapPeer, RunningMember};
 pub use self::newcomer::{
-    AdmissionReply, Admitted, Newcomer, NewcomerPlan, NewcomerRole, NewcomerStep, Wait,
+    Absence, AdmissionReply, Admitted, Newcomer, NewcomerPlan, NewcomerRole, NewcomerStep, Peer,
+    Wait,
 };
 pub use self::nonces::{LastEtcdEntry, TermNonces};
 pub use self::record::DirectoryIdentity;

@@ -6,100 +6,37 @@
 //! other newcomers. After each of these calls, a changed [record](Newcomer::record) must be durable
 //! before anything is sent.
 
-mod abandoned;
-mod join_plan;
 mod joining;
-mod later_members;
-mod repeated_join;
+mod plan;
+mod step;
+mod survey;
 mod wait;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use urd_base::history::{LogId, Origin, Timeline};
-use urd_base::identity::{InitialMember, MemberIdentity};
+use urd_base::coverage::RarePath;
+use urd_base::history::{DirectoryId, LogId, Origin, Timeline};
+use urd_base::identity::MemberIdentity;
 use urd_base::ids::{ClusterId, MemberId};
 use urd_base::random::SplitMix64;
-use urd_store::members::Member;
 
-use self::repeated_join::RepeatedJoin;
-pub use self::wait::Wait;
+use self::joining::RunningLog;
+pub use self::plan::{NewcomerPlan, NewcomerRole};
+pub use self::step::{AdmissionReply, Admitted, NewcomerStep};
+use self::survey::{Survey, Verdict};
+pub use self::wait::{Absence, Peer, Wait};
 use super::bootstrap::{Ballot, BootstrapDecision, Vote};
 use super::messages::{AdmissionRequest, AdmissionResponse, BootstrapPeer, RunningMember};
 use super::record::DirectoryIdentity;
 use super::rejoin::RejoinRequest;
 
+/// Far more than a cluster has. Any process that reaches the peer port can name members.
+const LISTED_PEERS_MAX: usize = 64;
+
 /// How long an attempt waits for the remaining peers after a quorum has replied. One of them may be
 /// far away, and have the cluster's data.
 const SLOW_REPLY_WAIT: Duration = Duration::from_secs(3);
-
-/// What a newcomer does if no member of its cluster is running.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum NewcomerRole {
-    /// It bootstraps the cluster with the others.
-    BootstrapPeer,
-    /// It restores a backup (`--restore-from`), and then starts over as a bootstrap peer.
-    Restorer,
-    /// It gives up (`--initial-cluster-state=existing`).
-    Joiner,
-}
-
-/// A newcomer's settings, from its flags or from its restored directory.
-#[derive(Clone, Debug)]
-pub struct NewcomerPlan {
-    /// The cluster and member ids to use if the cluster is bootstrapped now.
-    pub identity: MemberIdentity,
-    /// The members of `--initial-cluster`, this one included.
-    pub bootstrap_peers: Vec<InitialMember>,
-    pub role: NewcomerRole,
-    /// `--auto-rejoin`: silence proves nothing, and a lost disk is replaced.
-    pub rejoins: bool,
-    /// The process has left a backup unused, because it has found its cluster running.
-    pub expects_data: bool,
-    /// How long a majority waits for the other bootstrap peers, which may have data.
-    pub patience: Duration,
-}
-
-/// The response of a peer, or why there is none.
-pub type AdmissionReply = Result<AdmissionResponse, String>;
-
-/// The caller's next action.
-#[derive(Clone, Debug, PartialEq)]
-pub enum NewcomerStep {
-    /// Send `request` to each of these peers, by any of its URLs. Pass the replies to
-    /// [`Newcomer::receive`], in the same order.
-    Ask {
-        peers: Vec<Vec<String>>,
-        request: AdmissionRequest,
-    },
-    /// Send `request` to these peers until one grants it. Then begin another attempt.
-    Rejoin {
-        peers: Vec<Vec<String>>,
-        request: RejoinRequest,
-    },
-    /// Pause for a random time, and begin another attempt.
-    Wait(Wait),
-    /// No member runs: restore the backup.
-    Restore,
-    /// The cluster is running: do not restore, and start over as a bootstrap peer to join it.
-    SkipRestore,
-    Admitted(Admitted),
-    /// A joiner has reached no running member.
-    NothingToJoin,
-    /// The cluster knows this member by another directory, and it must not replace itself.
-    KnownWithOtherDirectory(MemberId),
-    /// The cluster runs, and has no member with this one's id or peer URLs.
-    NotInCluster(Box<RunningMember>),
-}
-
-/// A newcomer that may take part in a log.
-#[derive(Clone, Debug, PartialEq)]
-pub struct Admitted {
-    pub identity: MemberIdentity,
-    /// The members of the running cluster, from which this one needs a snapshot. `None` if it has
-    /// the cluster's first state.
-    pub snapshot_sources: Option<Vec<Member>>,
-}
 
 /// The request that an attempt has sent last.
 #[derive(Clone, Debug)]
@@ -123,21 +60,22 @@ pub struct Newcomer {
     record: DirectoryIdentity,
     phase: Phase,
     random: SplitMix64,
+    /// Whom each attempt asks: the other initial members, and then all that a running member has
+    /// listed, because `--initial-cluster` omits those that were added later.
+    peers: Vec<Peer>,
     /// When enough bootstrap peers first responded.
     enough_peers_since: Option<Duration>,
     /// When a quorum had replied in the current attempt.
     quorum_replied_at: Option<Duration>,
-    /// Peers that have reported that they do not run raft. A restorer does not wait for them again.
+    /// Peers that have reported that they do not run raft. A restorer does not wait for them again,
+    /// because they close their ports while they restore.
     known_not_running: BTreeSet<MemberId>,
     has_met_cluster: bool,
-    /// The peer URLs of members that were added after an earlier restore.
-    later_members: BTreeSet<Vec<String>>,
-    /// The last attempt has found them running, so this process does not vote either.
-    waits_for_later_members: bool,
-    /// A bootstrap peer, possibly this one, that has [expected data](NewcomerPlan::expects_data).
-    /// It is remembered, because the remedy is to restart it.
+    /// The last attempt has found a running member, so this process takes no part in a bootstrap.
+    abstains: bool,
+    /// A bootstrap peer, possibly this one, that has found the cluster running. It is remembered,
+    /// because the remedy is to restart it.
     witness: Option<String>,
-    repeated_join: RepeatedJoin,
 }
 
 impl Newcomer {
@@ -154,9 +92,9 @@ impl Newcomer {
             bootstrap_vote: Some(vote),
             ..DirectoryIdentity::new(record.directory_id)
         };
-        let own = plan.bootstrap_peers.iter().find(|peer| peer.id == plan.identity.member.0);
         Self {
-            witness: own.filter(|_| plan.expects_data).map(|own| own.name.clone()),
+            peers: plan.other_initial_members().map(Peer::from).collect(),
+            has_met_cluster: false,
             plan,
             record,
             phase: Phase::Status,
@@ -164,10 +102,8 @@ impl Newcomer {
             enough_peers_since: None,
             quorum_replied_at: None,
             known_not_running: BTreeSet::new(),
-            has_met_cluster: false,
-            later_members: BTreeSet::new(),
-            waits_for_later_members: false,
-            repeated_join: RepeatedJoin::default(),
+            abstains: false,
+            witness: None,
         }
     }
 
@@ -175,28 +111,38 @@ impl Newcomer {
         &self.record
     }
 
-    /// The only cluster that this newcomer would join. `None` if any will do, because
-    /// `--initial-cluster` may have changed since the bootstrap.
+    /// The only cluster that this newcomer would join. `None` if any will do.
     pub fn cluster(&self) -> Option<ClusterId> {
-        let joins_any_cluster = self.plan.role == NewcomerRole::Joiner || self.plan.rejoins;
-        if joins_any_cluster && self.record.restored_from.is_none() {
-            return None;
-        }
-        Some(self.plan.identity.cluster)
+        self.plan.cluster(&self.record)
     }
 
     pub fn begin(&mut self) -> NewcomerStep {
         self.phase = Phase::Status;
         self.quorum_replied_at = None;
-        let initial = self.other_bootstrap_peers().map(|other| &other.peer_urls);
-        let peers = initial.chain(&self.later_members).cloned().collect();
+        let peers = self.peers.iter().map(|peer| peer.urls.clone()).collect();
         NewcomerStep::Ask { peers, request: AdmissionRequest::Status }
+    }
+
+    /// Takes note of a member that has dialed this address. Another cluster may list it too.
+    pub fn hear_from(&mut self, running: &RunningMember) {
+        if running.cluster == self.plan.identity.cluster {
+            self.add_peers_of(running);
+        }
+    }
+
+    /// The leader has committed the change that `request` asked for.
+    pub fn granted(&mut self, request: &RejoinRequest) {
+        if request.keeps_id {
+            RarePath::CommittedProof.mark_test_coverage();
+            // Not earlier, because another attempt to start over computes the same id.
+            self.record.directory_id = DirectoryId(request.directory_id);
+        }
     }
 
     pub fn respond(&mut self, request: &AdmissionRequest) -> AdmissionResponse {
         match self.plan.role {
             NewcomerRole::BootstrapPeer => {
-                if !self.waits_for_later_members {
+                if !self.abstains {
                     self.vote_on(request);
                 }
                 AdmissionResponse::BootstrapPeer(self.own_state())
@@ -209,19 +155,7 @@ impl Newcomer {
     /// Whether the `replies` that have arrived by `now` suffice, so that the caller may stop waiting
     /// for peers that hang. They do once a quorum has responded, and the others have had some time.
     pub fn has_enough_replies(&mut self, replies: &[AdmissionReply], now: Duration) -> bool {
-        // A restore beside a cluster that is only slow to respond would make a second one.
-        if !matches!(self.phase, Phase::Status) || self.plan.role == NewcomerRole::Restorer {
-            return false;
-        }
-        let useful = replies.iter().flatten().filter(|response| match response {
-            AdmissionResponse::Running(member) => self.reason_not_to_join(member).is_none(),
-            AdmissionResponse::BootstrapPeer(peer) => {
-                self.plan.role == NewcomerRole::BootstrapPeer
-                    && peer.vote.identity.cluster == self.plan.identity.cluster
-            }
-            AdmissionResponse::Restoring | AdmissionResponse::Joining => false,
-        });
-        if useful.count() + 1 < self.peers_needed() {
+        if !matches!(self.phase, Phase::Status) || !self.survey(replies).has_quorum() {
             return false;
         }
         let since = *self.quorum_replied_at.get_or_insert(now);
@@ -239,7 +173,7 @@ impl Newcomer {
         find_own_id: impl FnOnce(&RunningMember) -> Option<MemberId>,
     ) -> NewcomerStep {
         match self.phase.clone() {
-            Phase::Status => self.after_status(replies, now, find_own_id),
+            Phase::Status => self.after_status(&replies, now, find_own_id),
             Phase::Prepare { ballot, responders } => {
                 self.after_prepare(ballot, &responders, replies)
             }
@@ -247,18 +181,31 @@ impl Newcomer {
         }
     }
 
-    fn other_bootstrap_peers(&self) -> impl Iterator<Item = &InitialMember> {
-        self.plan.bootstrap_peers.iter().filter(|peer| peer.id != self.plan.identity.member.0)
+    fn survey<'a>(&'a self, replies: &'a [AdmissionReply]) -> Survey<'a> {
+        Survey {
+            plan: &self.plan,
+            record: &self.record,
+            peers: &self.peers,
+            replies,
+            known_not_running: &self.known_not_running,
+            has_met_cluster: self.has_met_cluster,
+        }
     }
 
-    fn majority(&self) -> usize {
-        self.plan.bootstrap_peers.len() / 2 + 1
+    fn expects_data(&self) -> bool {
+        self.plan.expects_data || self.has_met_cluster
     }
 
-    /// How many peers must respond to bootstrap a cluster. With `--auto-rejoin` all must, because
-    /// the cluster may already exist, with its only data on a member that is down.
-    fn peers_needed(&self) -> usize {
-        if self.plan.rejoins { self.plan.bootstrap_peers.len() } else { self.majority() }
+    fn add_peers_of(&mut self, running: &RunningMember) {
+        let own = self.plan.own_initial_member().map(Peer::from);
+        for listed in running.members.iter().map(Peer::from) {
+            let is_new = !self.peers.iter().chain(&own).any(|it| it.shares_url_with(&listed));
+            let has_room = self.peers.len() < self.plan.bootstrap_peers.len() + LISTED_PEERS_MAX;
+            if is_new && has_room && !listed.urls.is_empty() {
+                RarePath::ListedPeer.mark_test_coverage();
+                self.peers.push(listed);
+            }
+        }
     }
 
     fn vote_on(&mut self, request: &AdmissionRequest) {
@@ -285,109 +232,85 @@ impl Newcomer {
             directory_id: self.record.directory_id,
             restored_from: self.record.restored_from,
             proposed_revision: self.record.proposed_revision,
-            expects_data: self.plan.expects_data,
+            expects_data: self.expects_data(),
         }
     }
 
-    /// Joins the cluster if any member is running. Otherwise the [`NewcomerRole`] decides.
     fn after_status(
         &mut self,
-        replies: Vec<AdmissionReply>,
+        replies: &[AdmissionReply],
         now: Duration,
         find_own_id: impl FnOnce(&RunningMember) -> Option<MemberId>,
     ) -> NewcomerStep {
-        let mut running = Vec::new();
-        let mut ready_peers = Vec::new();
-        let mut missing = Vec::new();
-        let abandoned = self.members_of_abandoned_logs(&replies);
-        let others: Vec<InitialMember> = self.other_bootstrap_peers().cloned().collect();
-        for response in replies.iter().flatten() {
-            if let AdmissionResponse::Running(member) = response {
-                self.hear_from(member);
-            }
-        }
-        let has_asked_all = replies.len() == others.len() + self.later_members.len();
-        let mut replies = replies.into_iter();
-        for (other, reply) in others.into_iter().zip(&mut replies) {
-            let expected_identity =
-                MemberIdentity { member: MemberId(other.id), ..self.plan.identity };
-            let reason = match reply {
-                Ok(AdmissionResponse::Running(member)) if abandoned.contains(&member.member) => {
-                    wait::Absence::Other("it runs the cluster of an earlier restore".to_owned())
-                }
-                Ok(AdmissionResponse::Running(member)) => match self.reason_not_to_join(&member) {
-                    Some(reason) => reason,
-                    None => {
-                        running.push(member);
-                        continue;
-                    }
-                },
-                Ok(AdmissionResponse::BootstrapPeer(peer))
-                    if peer.vote.identity == expected_identity =>
-                {
-                    self.known_not_running.insert(expected_identity.member);
-                    if peer.expects_data {
-                        self.witness.get_or_insert(other.name);
-                    }
-                    ready_peers.push(peer);
-                    continue;
-                }
-                Ok(AdmissionResponse::BootstrapPeer(peer)) => {
-                    wait::Absence::ClusterMismatch(peer.vote.identity.cluster)
-                }
-                Ok(AdmissionResponse::Restoring) => {
-                    self.known_not_running.insert(expected_identity.member);
-                    wait::Absence::Other("it is about to restore a backup".to_owned())
-                }
-                Ok(AdmissionResponse::Joining) => {
-                    wait::Absence::Other("it has --initial-cluster-state=existing".to_owned())
-                }
-                Err(reason) => wait::Absence::Other(reason),
-            };
-            missing.push((other, reason));
-        }
-        let rivals = self.sort_later_members(replies, &abandoned, &mut running);
-        self.waits_for_later_members =
-            running.is_empty() && !missing.is_empty() && !rivals.is_empty();
-        if self.waits_for_later_members {
-            return NewcomerStep::Wait(Wait::LaterMembers(rivals));
-        }
-        if !missing.is_empty() && !has_asked_all {
+        self.remember(replies);
+        if replies.len() < self.peers.len() {
             return NewcomerStep::Wait(Wait::Briefly);
         }
-        if !running.is_empty() {
-            self.has_met_cluster = true;
-            return match self.plan.role {
-                NewcomerRole::Restorer => NewcomerStep::SkipRestore,
-                NewcomerRole::BootstrapPeer | NewcomerRole::Joiner => {
-                    self.join(running, &ready_peers, find_own_id)
-                }
-            };
+        let verdict = self.survey(replies).decide(find_own_id);
+        if matches!(verdict, Verdict::Bootstrap(_) | Verdict::Step(NewcomerStep::Restore))
+            && now < *self.enough_peers_since.get_or_insert(now) + self.plan.patience
+        {
+            return NewcomerStep::Wait(Wait::Briefly);
         }
-        let needs_all = self.plan.rejoins;
-        match self.plan.role {
-            NewcomerRole::Joiner if self.has_met_cluster => {
-                NewcomerStep::Wait(Wait::ClusterUnreachable)
+        match verdict {
+            Verdict::Step(step) => step,
+            Verdict::Enter { member, directory, log } => {
+                self.record.directory_id = directory;
+                self.enter(member, &log)
             }
-            NewcomerRole::Joiner => NewcomerStep::NothingToJoin,
-            NewcomerRole::Restorer => {
-                missing.retain(|(other, _)| !self.known_not_running.contains(&MemberId(other.id)));
-                if needs_all && !missing.is_empty() {
-                    return NewcomerStep::Wait(Wait::BootstrapPeers { missing, needs_all });
+            Verdict::Bootstrap(others) => self.begin_paxos(others),
+        }
+    }
+
+    /// Keeps what later attempts need to know of these `replies`.
+    fn remember(&mut self, replies: &[AdmissionReply]) {
+        let running: Vec<_> = self.survey(replies).running().map(|(_, it)| it.clone()).collect();
+        for member in &running {
+            self.add_peers_of(member);
+        }
+        self.abstains = !running.is_empty();
+        self.has_met_cluster |= self.abstains;
+        for (peer, reply) in self.peers.iter().zip(replies) {
+            match reply {
+                Ok(AdmissionResponse::BootstrapPeer(it))
+                    if it.vote.identity.cluster == self.plan.identity.cluster =>
+                {
+                    self.known_not_running.insert(peer.id);
+                    if it.expects_data {
+                        self.witness.get_or_insert_with(|| peer.name.clone());
+                    }
                 }
-                NewcomerStep::Restore
-            }
-            NewcomerRole::BootstrapPeer if ready_peers.len() + 1 < self.peers_needed() => {
-                NewcomerStep::Wait(Wait::BootstrapPeers { missing, needs_all })
-            }
-            NewcomerRole::BootstrapPeer => {
-                let since = *self.enough_peers_since.get_or_insert(now);
-                if !missing.is_empty() && now < since + self.plan.patience {
-                    return NewcomerStep::Wait(Wait::Briefly);
+                Ok(AdmissionResponse::Restoring | AdmissionResponse::Joining) => {
+                    self.known_not_running.insert(peer.id);
                 }
-                self.begin_paxos(ready_peers)
+                _ => {}
             }
         }
+        if self.expects_data() {
+            self.witness = self.plan.own_initial_member().map(|own| own.name.clone());
+        }
+    }
+
+    /// Binds this directory to `log`, and decides whether it needs a snapshot.
+    fn enter(&mut self, member: MemberId, log: &RunningLog) -> NewcomerStep {
+        let RunningMember { cluster, handshake_identity, members, .. } = &log.most_advanced;
+        let identity = MemberIdentity { cluster: *cluster, member };
+        let log_began_with_own_data = match log.bootstrap() {
+            Some(bootstrap) => self.record.has_first_data_of(bootstrap),
+            // A log of an earlier release or of etcd is assumed to have begun empty. This directory
+            // is empty too, because a restored one does not fit such a log.
+            None => log.id().is_none_or(|id| id.assigned_by_upgrade),
+        };
+        let is_bootstrap_peer =
+            self.plan.role != NewcomerRole::Joiner && identity == self.plan.identity;
+        let needs_snapshot = self.record.restored_from.is_none()
+            && !(is_bootstrap_peer
+                && log_began_with_own_data
+                && log.has_initial_voters(&self.plan));
+        let directory_ids = handshake_identity.directory_ids.clone();
+        self.record.admit(log.id(), directory_ids, log.bootstrap().cloned());
+        let snapshot_sources = needs_snapshot.then(|| members.clone());
+        NewcomerStep::Admitted(Admitted { identity, snapshot_sources })
     }
 
     /// Begins the first phase, with a ballot above all that the `responders` have promised.
@@ -421,7 +344,9 @@ impl Newcomer {
         promised.retain(|peer| peer.vote.promised == Some(ballot));
         let peers = self.peer_urls_of(&promised);
         let own_state = self.own_state();
-        if own_state.vote.promised != Some(ballot) || promised.len() + 1 < self.peers_needed() {
+        if own_state.vote.promised != Some(ballot)
+            || !self.plan.may_bootstrap(&self.record, &promised)
+        {
             return NewcomerStep::Wait(Wait::Briefly);
         }
         promised.push(own_state);
@@ -434,6 +359,7 @@ impl Newcomer {
             },
         };
         if let (None, Some(witness)) = (bootstrap.restored_from, self.witness.clone()) {
+            RarePath::WaitForMetCluster.mark_test_coverage();
             return NewcomerStep::Wait(Wait::NoData { witness });
         }
         let cluster = self.plan.identity.cluster;
@@ -481,7 +407,7 @@ impl Newcomer {
             .is_some_and(|it| *it != self.record.directory_id);
         // If the decision names a former directory of this member, retry until the others are
         // running, and then join them.
-        if accepted.len() < self.majority() || names_other_disk {
+        if accepted.len() < self.plan.majority() || names_other_disk {
             return NewcomerStep::Wait(Wait::Briefly);
         }
         if !self.record.has_first_data_of(&bootstrap) {
@@ -499,9 +425,9 @@ impl Newcomer {
     }
 
     fn peer_urls_of(&self, bootstrap_peers: &[BootstrapPeer]) -> Vec<Vec<String>> {
-        let is_among =
-            |other: &&InitialMember| bootstrap_peers.iter().any(|peer| peer.id().0 == other.id);
-        self.other_bootstrap_peers().filter(is_among).map(|other| other.peer_urls.clone()).collect()
+        let others = self.plan.other_initial_members();
+        let among = others.filter(|other| bootstrap_peers.iter().any(|it| it.id().0 == other.id));
+        among.map(|other| other.peer_urls.clone()).collect()
     }
 }
 

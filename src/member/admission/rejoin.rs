@@ -1,9 +1,9 @@
-//! The leader's side of `--auto-rejoin`: replaces a member that has lost its disk, or records the
-//! first disk of a member.
+//! The leader's side of a join: records the directory of a member that has never served, or with
+//! `--auto-rejoin` replaces a member that has lost its disk.
 //!
-//! One entry removes the former member, and adds a learner with its peer URLs and the new disk. So
-//! a kill at any moment leaves either of the two, and the newcomer finds itself by its disk. The
-//! learner promotes itself if the former member was a voter.
+//! For a replacement, one entry removes the former member, and adds a learner with its peer URLs
+//! and the new disk. So a kill at any moment leaves either of the two, and the newcomer finds
+//! itself by its disk. The learner promotes itself if the former member was a voter.
 //!
 //! The request needs no membership. So the leader must have the flag too, and it adds no address
 //! that the cluster did not have.
@@ -14,7 +14,7 @@ use urd_base::ids::MemberId;
 use urd_base::url::{self, Url};
 use urd_store::command::MemberAdd;
 use urd_store::history::Identify;
-use urd_store::members::{Member, Members, is_started};
+use urd_store::members::{Member, Members, has_run, is_started};
 
 use super::handshake_identity::HandshakeIdentity;
 
@@ -32,16 +32,15 @@ pub struct RejoinRequest {
     /// The newcomer's directory id.
     #[prost(fixed64, tag = "2001")]
     pub directory_id: u64,
-    /// No reachable member knows a directory of `member`, so the newcomer asks to keep that id and
-    /// have its directory recorded.
+    /// The newcomer asks to keep the id `member`, and to have its directory recorded.
     #[prost(bool, tag = "2002")]
-    pub is_first_directory: bool,
+    pub keeps_id: bool,
 }
 
 /// The change that the leader must propose.
 #[derive(Clone, Debug, PartialEq)]
 pub enum RejoinChange {
-    /// Record the first directory of a member.
+    /// Record the directory of a member.
     Record(Identify),
     Replace(MemberAdd),
     /// The member was added meanwhile, and the newcomer will find it at its next attempt.
@@ -97,8 +96,8 @@ impl RejoinLeader<'_> {
         if request.member != 0 && request.member != former.id {
             return Err(RejoinRefusal::UrlsTaken(id));
         }
-        if request.is_first_directory {
-            return self.record_first_disk(id, request.directory_id);
+        if request.keeps_id {
+            return self.record_directory(former, request.directory_id);
         }
         if !self.rejoins {
             return Err(RejoinRefusal::AutoRejoinDisabled);
@@ -127,27 +126,34 @@ impl RejoinLeader<'_> {
         Ok(RejoinChange::Replace(add))
     }
 
-    fn record_first_disk(
+    /// A member that has never served may start over, on a successor of its former directory.
+    fn record_directory(
         &self,
-        id: MemberId,
+        member: &Member,
         directory_id: u64,
     ) -> Result<RejoinChange, RejoinRefusal> {
+        let id = MemberId(member.id);
         let directory_id =
             DirectoryId::unless_zero(directory_id).ok_or(RejoinRefusal::NoDirectoryId)?;
-        if self.handshake_identity.directory_ids.contains_key(&id) {
+        let former = self.handshake_identity.directory_ids.get(&id);
+        if has_run(member) || former.is_some_and(|it| !directory_id.succeeds(*it)) {
             return Err(RejoinRefusal::DirectoryKnown(id));
         }
+        self.check_quorum_without(id)?;
         Ok(RejoinChange::Record(Identify::default().with_directory_ids([(id, directory_id)])))
     }
 
     /// Checks that `former` may be replaced by the process `name`, which claims to be that member
     /// with a new disk.
     fn check_replaceable(&self, former: &Member, name: &str) -> Result<(), RejoinRefusal> {
-        let id = MemberId(former.id);
-        let is_up = |voter: MemberId| voter == self.own || self.connected.contains(&voter);
         if is_started(former) && former.name != name {
             return Err(RejoinRefusal::NameMismatch(former.name.clone()));
         }
+        self.check_quorum_without(MemberId(former.id))
+    }
+
+    fn check_quorum_without(&self, id: MemberId) -> Result<(), RejoinRefusal> {
+        let is_up = |voter: MemberId| voter == self.own || self.connected.contains(&voter);
         if is_up(id) {
             return Err(RejoinRefusal::StillConnected(id));
         }

@@ -42,6 +42,7 @@ fn plan(id: u64, rejoins: bool) -> NewcomerPlan {
         identity: MemberIdentity { cluster: ClusterId(9), member: MemberId(id) },
         bootstrap_peers: [1, 2, 3].map(bootstrap_peer).into(),
         role: NewcomerRole::BootstrapPeer,
+        bootstrap_with: BootstrapWith::All,
         rejoins,
         expects_data: false,
         patience: Duration::ZERO,
@@ -54,6 +55,41 @@ fn newcomer(id: u64, directory_id: u64, rejoins: bool) -> Newcomer {
         DirectoryIdentity::new(DirectoryId(directory_id)),
         directory_id,
     )
+}
+
+/// A newcomer with `--bootstrap-with=majority`.
+fn hasty(id: u64, directory_id: u64) -> Newcomer {
+    let plan = NewcomerPlan { bootstrap_with: BootstrapWith::Majority, ..plan(id, false) };
+    Newcomer::new(plan, DirectoryIdentity::new(DirectoryId(directory_id)), directory_id)
+}
+
+fn restored(id: u64, directory_id: u64) -> Newcomer {
+    let record = DirectoryIdentity::of_restored(DirectoryId(directory_id), &store(None));
+    Newcomer::new(plan(id, false), record.unwrap(), directory_id)
+}
+
+fn silent() -> AdmissionReply {
+    Err("silent".to_owned())
+}
+
+fn status(mut peer: Newcomer) -> AdmissionReply {
+    Ok(peer.respond(&AdmissionRequest::Status))
+}
+
+fn changed(reply: AdmissionReply, change: impl FnOnce(&mut RunningMember)) -> AdmissionReply {
+    let Ok(AdmissionResponse::Running(mut member)) = reply else { panic!("it does not run") };
+    change(&mut member);
+    Ok(AdmissionResponse::Running(member))
+}
+
+fn step_after(own: &mut Newcomer, replies: impl Into<Vec<AdmissionReply>>) -> NewcomerStep {
+    own.begin();
+    own.receive(replies.into(), Duration::ZERO, |_| None)
+}
+
+fn text_of_wait(step: NewcomerStep) -> String {
+    let NewcomerStep::Wait(wait) = step else { panic!("{step:?}") };
+    wait.to_string()
 }
 
 /// Sends the request of `step` to those of `others` (members 2 and 3) that it names.
@@ -104,9 +140,7 @@ fn running(id: u64, directory_ids: &[(u64, u64)]) -> AdmissionReply {
 }
 
 fn after(rejoins: bool, replies: [AdmissionReply; 2]) -> NewcomerStep {
-    let mut own = newcomer(1, 10, rejoins);
-    own.begin();
-    own.receive(replies.into(), Duration::ZERO, |_| None)
+    step_after(&mut newcomer(1, 10, rejoins), replies)
 }
 
 #[test]
@@ -185,26 +219,40 @@ fn a_new_leader_that_lacks_applied_entries_is_a_fork_before_it_commits() {
 }
 
 #[test]
-fn two_of_three_bootstrap_a_cluster_only_without_the_flag() {
-    assert!(matches!(
-        attempt(&mut newcomer(1, 10, false), &mut [newcomer(2, 20, false)]),
-        NewcomerStep::Admitted(_)
-    ));
-    let NewcomerStep::Wait(wait) =
-        attempt(&mut newcomer(1, 10, true), &mut [newcomer(2, 20, true)])
-    else {
-        panic!("it does not wait");
+fn two_of_three_bootstrap_a_cluster_only_on_request() {
+    let is_admitted =
+        |mut own, other| matches!(attempt(&mut own, &mut [other]), NewcomerStep::Admitted(_));
+    assert!(is_admitted(hasty(1, 10), hasty(2, 20)));
+    assert!(is_admitted(restored(1, 10), restored(2, 20)));
+    assert!(!is_admitted(restored(1, 10), newcomer(2, 20, false)));
+    for rejoins in [false, true] {
+        let text =
+            text_of_wait(attempt(&mut newcomer(1, 10, rejoins), &mut [newcomer(2, 20, rejoins)]));
+        assert!(text.contains("m3 at http://127.0.0.1:3 is missing (silent)"), "{text}");
+        assert!(text.contains("--bootstrap-with=majority"), "{text}");
+    }
+}
+
+#[test]
+fn a_backup_is_restored_unattended_only_if_no_member_can_have_data() {
+    let step = |bootstrap_with, third| {
+        let plan = NewcomerPlan { role: NewcomerRole::Restorer, bootstrap_with, ..plan(1, false) };
+        let mut own = Newcomer::new(plan, DirectoryIdentity::new(DirectoryId(10)), 1);
+        step_after(&mut own, [Ok(AdmissionResponse::Restoring), third])
     };
-    assert!(wait.to_string().ends_with("m3 at http://127.0.0.1:3 is missing (silent)"), "{wait}");
+    assert!(text_of_wait(step(BootstrapWith::All, silent())).contains("m3 at"));
+    assert_eq!(step(BootstrapWith::All, status(restored(3, 30))), NewcomerStep::Restore);
+    assert_eq!(step(BootstrapWith::All, running(3, &[])), NewcomerStep::SkipRestore);
+    assert_eq!(step(BootstrapWith::Majority, silent()), NewcomerStep::Restore);
 }
 
 #[test]
 fn a_second_attempt_keeps_the_log_that_a_majority_has_accepted() {
-    let mut others = [newcomer(2, 20, false)];
-    let mut first = newcomer(1, 10, false);
+    let mut others = [hasty(2, 20)];
+    let mut first = hasty(1, 10);
     attempt(&mut first, &mut others);
     // The member has lost its disk, so the accepted decision names its former directory.
-    let mut second = newcomer(1, 11, false);
+    let mut second = hasty(1, 11);
     assert_eq!(attempt(&mut second, &mut others), NewcomerStep::Wait(Wait::Briefly));
     let accepted = second.record().bootstrap_vote.clone().unwrap().accepted.unwrap().1;
     assert_eq!(Some(accepted.log), first.record().log);
@@ -222,10 +270,11 @@ fn a_disk_that_is_exchanged_between_two_requests_does_not_count() {
 
 #[test]
 fn an_empty_disk_takes_no_id_that_is_known_with_another_one() {
-    let replies = || [running(2, &[]), running(3, &[(1, 7)])];
+    let served = |it: &mut RunningMember| it.members[0].client_urls = urls(9);
+    let replies = || [changed(running(2, &[]), served), changed(running(3, &[(1, 7)]), served)];
     assert_eq!(after(false, replies()), NewcomerStep::KnownWithOtherDirectory(MemberId(1)));
     let NewcomerStep::Rejoin { request, .. } = after(true, replies()) else { panic!("no rejoin") };
-    assert_eq!((request.member, request.directory_id, request.is_first_directory), (1, 10, false));
+    assert_eq!((request.member, request.directory_id, request.keeps_id), (1, 10, false));
     assert!(matches!(
         after(true, [running(2, &[(1, 10)]), Err(String::new())]),
         NewcomerStep::Admitted(_)
@@ -244,23 +293,29 @@ fn a_bootstrap_peer_does_not_join_another_cluster() {
 }
 
 #[test]
-fn a_restored_member_does_not_join_a_log_with_other_data() {
-    let record = DirectoryIdentity::of_restored(DirectoryId(10), &store(None)).unwrap();
-    let mut own = Newcomer::new(plan(1, false), record, 10);
-    own.begin();
-    let step = own.receive(vec![running(2, &[]), running(3, &[])], Duration::ZERO, |_| None);
-    let NewcomerStep::Wait(wait) = step else { panic!("{step:?}") };
-    assert!(wait.to_string().contains("it runs with other data"), "{wait}");
+fn a_restored_majority_names_the_member_that_runs_with_other_data() {
+    let mut own = restored(1, 10);
+    let text = text_of_wait(step_after(&mut own, [status(restored(2, 20)), running(3, &[])]));
+    assert!(text.contains("stop m3 at http://127.0.0.1:3,"), "{text}");
+    let ballot = bootstrap::Ballot { round: 1, proposer: DirectoryId(20) };
+    own.respond(&AdmissionRequest::Prepare { cluster: ClusterId(9), ballot });
+    assert_eq!(own.record().bootstrap_vote.as_ref().unwrap().promised, None);
+    assert!(matches!(attempt(&mut own, &mut [restored(2, 20)]), NewcomerStep::Admitted(_)));
 }
 
 #[test]
-fn with_the_flag_an_unknown_disk_needs_all_voters_or_the_leader() {
-    assert!(matches!(after(true, [running(2, &[]), running(3, &[])]), NewcomerStep::Admitted(_)));
-    let one_is_silent = || [running(2, &[]), Err(String::new())];
-    assert!(
-        matches!(after(true, one_is_silent()), NewcomerStep::Rejoin { request, .. } if request.is_first_directory)
-    );
-    assert!(matches!(after(false, one_is_silent()), NewcomerStep::Admitted(_)));
+fn an_unknown_disk_needs_all_voters_or_the_leader() {
+    for rejoins in [false, true] {
+        assert!(matches!(
+            after(rejoins, [running(2, &[]), running(3, &[])]),
+            NewcomerStep::Admitted(_)
+        ));
+        let text = text_of_wait(after(rejoins, [running(2, &[]), silent()]));
+        assert!(text.contains("m3 at http://127.0.0.1:3 is missing (silent)"), "{text}");
+        let led = changed(running(2, &[]), |it| it.has_leader = true);
+        let step = after(rejoins, [led, silent()]);
+        assert!(matches!(step, NewcomerStep::Rejoin { request, .. } if request.keeps_id));
+    }
 }
 
 #[test]
@@ -281,7 +336,7 @@ fn the_leader_replaces_a_silent_member_in_one_entry_and_keeps_a_learner_one() {
             name: "m1".to_owned(),
             peer_urls: urls(1),
             directory_id: 10,
-            is_first_directory: false,
+            keeps_id: false,
         })
     };
     for learner in [None, Some(1)] {
@@ -301,160 +356,79 @@ fn the_leader_replaces_a_silent_member_in_one_entry_and_keeps_a_learner_one() {
 
 #[test]
 fn a_quorum_stops_waiting_for_a_peer_that_hangs() {
-    let silent = || Err(String::new());
-    let waits_end = |mut own: Newcomer, replies: &[AdmissionReply]| {
-        own.begin();
-        assert!(!own.has_enough_replies(replies, Duration::from_secs(9)));
-        own.has_enough_replies(replies, Duration::from_secs(12))
-    };
-    let founder = Ok(newcomer(2, 20, false).respond(&AdmissionRequest::Status));
-    for reply in [founder, running(2, &[])] {
+    let waits_end = |mut own: Newcomer, reply: AdmissionReply| {
         let replies = [reply, silent()];
-        assert!(waits_end(newcomer(1, 10, false), &replies));
-        assert!(!waits_end(newcomer(1, 10, true), &replies), "--auto-rejoin needs all");
-        let restorer = NewcomerPlan { role: NewcomerRole::Restorer, ..plan(1, false) };
-        let record = DirectoryIdentity::new(DirectoryId(10));
-        assert!(!waits_end(Newcomer::new(restorer, record, 1), &replies));
-    }
-    assert!(!waits_end(newcomer(1, 10, false), &[Ok(AdmissionResponse::Joining), silent()]));
+        own.begin();
+        assert!(!own.has_enough_replies(&replies, Duration::from_secs(9)));
+        own.has_enough_replies(&replies, Duration::from_secs(12))
+    };
+    assert!(waits_end(newcomer(1, 10, false), running(2, &[])));
+    assert!(waits_end(hasty(1, 10), status(hasty(2, 20))));
+    assert!(!waits_end(newcomer(1, 10, false), status(hasty(2, 20))), "it needs all");
+    assert!(!waits_end(hasty(1, 10), Ok(AdmissionResponse::Joining)));
+    let restorer = NewcomerPlan { role: NewcomerRole::Restorer, ..plan(1, false) };
+    let record = DirectoryIdentity::new(DirectoryId(10));
+    assert!(!waits_end(Newcomer::new(restorer, record, 1), running(2, &[])));
 }
 
 #[test]
-fn a_bootstrap_peer_that_no_quorum_has_met_may_begin_again_empty() {
+fn a_bootstrap_peer_that_nobody_has_met_may_begin_again_if_all_voters_run() {
     let mut former = newcomer(1, 7, false);
     attempt(&mut former, &mut [newcomer(2, 2, false), newcomer(3, 3, false)]);
-    assert!(former.record().directory_ids.is_empty());
-    let founded = |id, met: &[(u64, u64)]| {
-        let Ok(AdmissionResponse::Running(member)) = running(id, met) else { unreachable!() };
-        let bootstrap = former.record().bootstrap.clone();
-        Ok(AdmissionResponse::Running(RunningMember { bootstrap, ..member }))
-    };
-    assert!(matches!(after(false, [founded(2, &[]), founded(3, &[])]), NewcomerStep::Admitted(_)));
-    for third in [Err(String::new()), founded(3, &[(1, 7)])] {
-        assert_eq!(
-            after(false, [founded(2, &[]), third]),
-            NewcomerStep::KnownWithOtherDirectory(MemberId(1))
-        );
+    let founded =
+        |id| changed(running(id, &[]), |it| it.bootstrap = former.record().bootstrap.clone());
+    assert!(matches!(after(false, [founded(2), founded(3)]), NewcomerStep::Admitted(_)));
+    for third in [silent(), status(newcomer(3, 30, false))] {
+        let step = after(false, [founded(2), third]);
+        assert!(matches!(step, NewcomerStep::Wait(Wait::Proof { .. })), "{step:?}");
     }
 }
 
 #[test]
-fn a_restore_may_be_repeated_only_if_no_former_directory_can_have_led() {
-    let restored = |id, directory_id| {
-        let record = DirectoryIdentity::of_restored(DirectoryId(directory_id), &store(None));
-        Newcomer::new(plan(id, false), record.unwrap(), directory_id)
-    };
+fn a_repeated_restore_names_the_members_of_the_earlier_one() {
     let mut former = restored(1, 7);
     attempt(&mut former, &mut [restored(2, 2), restored(3, 3)]);
-    let second = |last_index| {
-        let Ok(AdmissionResponse::Running(member)) = running(2, &[]) else { unreachable!() };
-        let bootstrap = former.record().bootstrap.clone();
-        Ok(AdmissionResponse::Running(RunningMember { bootstrap, last_index, ..member }))
+    let earlier = |client_urls| {
+        changed(running(2, &[(1, 7)]), |it| {
+            it.bootstrap = former.record().bootstrap.clone();
+            it.members[0].client_urls = client_urls;
+        })
     };
-    let status = |mut peer: Newcomer| Ok(peer.respond(&AdmissionRequest::Status));
-    let step = |mut own: Newcomer, replies: [AdmissionReply; 2]| {
-        own.begin();
-        own.receive(replies.into(), Duration::ZERO, |_| None)
-    };
-    let admitted = step(restored(1, 10), [second(1), status(restored(3, 30))]);
-    assert!(matches!(admitted, NewcomerStep::Admitted(_)), "{admitted:?}");
-    for replies in [
-        [second(1), Err(String::new())],
-        [second(1), status(newcomer(3, 30, false))],
-        [second(2), status(restored(3, 30))],
-    ] {
-        assert_eq!(step(restored(1, 10), replies), NewcomerStep::Wait(Wait::RepeatedRestore));
+    for client_urls in [Vec::new(), urls(9)] {
+        let replies = [earlier(client_urls), status(restored(3, 30))];
+        let text = text_of_wait(step_after(&mut restored(1, 10), replies));
+        assert!(text.contains("stop m2 at http://127.0.0.1:2,"), "{text}");
     }
-    assert_eq!(
-        step(newcomer(1, 10, false), [second(1), status(newcomer(3, 30, false))]),
-        NewcomerStep::KnownWithOtherDirectory(MemberId(1))
-    );
 }
 
 #[test]
-fn a_member_that_has_met_a_former_restore_is_heard_unless_a_quorum_starts_over() {
-    let restored = |id, directory_id| {
-        let record = DirectoryIdentity::of_restored(DirectoryId(directory_id), &store(None));
-        Newcomer::new(plan(id, false), record.unwrap(), directory_id)
-    };
-    // The bootstrap does not know the directory of member 1, which started late.
-    let mut former = restored(1, 7);
-    attempt(&mut former, &mut [restored(2, 2), restored(3, 3)]);
-    let mut bootstrap = former.record().bootstrap.clone();
-    bootstrap.as_mut().unwrap().directory_ids.remove(&MemberId(1));
-    let member = |id, met: &[(u64, u64)], has_leader| {
-        let Ok(AdmissionResponse::Running(member)) = running(id, met) else { unreachable!() };
-        let bootstrap = bootstrap.clone();
-        Ok(AdmissionResponse::Running(RunningMember { bootstrap, has_leader, ..member }))
-    };
-    let step = |replies: [AdmissionReply; 2]| {
-        let mut own = restored(1, 10);
+fn a_member_that_was_added_later_prevents_a_bootstrap() {
+    let added = changed(running(4, &[(1, 7)]), |it| {
+        it.members[0].client_urls = urls(9);
+        it.members.push(Member {
+            id: 4,
+            name: "m4".into(),
+            peer_urls: urls(4),
+            ..Member::default()
+        });
+    });
+    let Ok(AdmissionResponse::Running(announced)) = &added else { unreachable!() };
+    let step = |mut own: Newcomer, peer: fn(u64, u64) -> Newcomer| {
+        let initial = || [2, 3].map(|id| status(peer(id, id)));
         own.begin();
-        own.receive(replies.into(), Duration::ZERO, |_| None)
+        own.hear_from(announced);
+        let interrupted = own.receive(initial().into(), Duration::ZERO, |_| None);
+        assert_eq!(interrupted, NewcomerStep::Wait(Wait::Briefly));
+        step_after(&mut own, [&initial()[..], std::slice::from_ref(&added)].concat())
     };
-    let restored_again = || Ok(restored(3, 30).respond(&AdmissionRequest::Status));
-    let refusal = NewcomerStep::Wait(Wait::RepeatedRestore);
-    assert_eq!(step([member(2, &[(1, 7)], false), member(3, &[], false)]), refusal);
-    assert_eq!(step([member(2, &[(1, 7)], false), restored_again()]), refusal);
-    let both = [(1, 7), (3, 3)];
-    assert_eq!(step([member(2, &both, true), restored_again()]), refusal);
-    assert!(matches!(step([member(2, &both, false), restored_again()]), NewcomerStep::Ask { .. }));
+    let refusal = NewcomerStep::KnownWithOtherDirectory(MemberId(1));
+    assert_eq!(step(newcomer(1, 10, false), hasty), refusal);
+    assert!(text_of_wait(step(restored(1, 10), restored)).contains("stop m4 at"));
 
-    // The cluster has grown to five, so it can elect a leader without the restored members.
-    let Ok(AdmissionResponse::Running(mut grown)) = member(2, &both, false) else { unreachable!() };
-    grown.members.extend([4, 5].map(|id| Member { id, peer_urls: urls(id), ..Member::default() }));
-    let mut own = restored(1, 10);
-    own.hear_from(&grown);
-    let silent = || Err("silent".to_owned());
-    let replies =
-        vec![Ok(AdmissionResponse::Running(grown.clone())), restored_again(), silent(), silent()];
-    assert_eq!(own.receive(replies, Duration::ZERO, |_| None), refusal);
-
-    // Member 2 is down, and an added member announces itself during an attempt.
-    let mut added = RunningMember { member: MemberId(4), ..grown };
-    let mut own = restored(1, 10);
-    own.begin();
-    own.hear_from(&added);
-    let interrupted = own.receive(vec![silent(), restored_again()], Duration::ZERO, |_| None);
-    assert_eq!(interrupted, NewcomerStep::Wait(Wait::Briefly));
-    let mut waiting = restored(1, 10);
-    waiting.hear_from(&added);
-    let of_added = || Ok(AdmissionResponse::Running(added.clone()));
-    waiting.receive(vec![silent(), silent(), of_added(), silent()], Duration::ZERO, |_| None);
-    let ballot = bootstrap::Ballot { round: 1, proposer: DirectoryId(30) };
-    waiting.respond(&AdmissionRequest::Prepare { cluster: ClusterId(9), ballot });
-    assert_eq!(waiting.record().bootstrap_vote.as_ref().unwrap().promised, None);
-
-    // Only the added member has met the former directory.
-    let replies = vec![member(2, &[], false), silent(), of_added(), silent()];
-    assert_eq!(waiting.receive(replies, Duration::ZERO, |_| None), refusal);
-
-    // An initial member runs another restore, which needs this member for a quorum.
-    let Ok(AdmissionResponse::Running(mut new)) = member(3, &[], false) else { unreachable!() };
-    new.handshake_identity = identity(Some(LogId { timeline: Timeline(8), ..LOG }), &[(3, 30)]);
-    let of_new = || Ok(AdmissionResponse::Running(new.clone()));
-    let replies = vec![silent(), of_new(), of_added(), silent()];
-    let joined = waiting.receive(replies, Duration::ZERO, |_| None);
-    assert!(matches!(joined, NewcomerStep::Admitted(_)), "{joined:?}");
-
-    let mut step_with = |of_member_2, of_member_4| {
-        let peers = [2, 3, 4, 5].map(urls).into();
-        assert_eq!(own.begin(), NewcomerStep::Ask { peers, request: AdmissionRequest::Status });
-        let replies = vec![of_member_2, restored_again(), of_member_4, silent()];
-        own.receive(replies, Duration::ZERO, |_| None)
-    };
-    let waits = NewcomerStep::Wait(Wait::LaterMembers(vec![added.members[3].clone()]));
-    assert_eq!(step_with(silent(), Ok(AdmissionResponse::Running(added.clone()))), waits);
-    let all_stopped = step_with(silent(), silent());
-    assert!(matches!(all_stopped, NewcomerStep::Ask { .. }), "{all_stopped:?}");
-    added.has_leader = true;
-    let of_member_2 = Ok(restored(2, 20).respond(&AdmissionRequest::Status));
-    let all_restored = step_with(of_member_2, Ok(AdmissionResponse::Running(added)));
-    assert!(matches!(all_restored, NewcomerStep::Ask { .. }), "{all_restored:?}");
-
-    // Member 3 runs the new log already, and has no leader until this member joins it.
-    let joined = step([member(2, &both, false), of_new()]);
-    assert!(matches!(joined, NewcomerStep::Admitted(_)), "{joined:?}");
+    let mut own = newcomer(1, 10, true);
+    own.hear_from(&RunningMember { cluster: ClusterId(8), ..announced.clone() });
+    let peers = [2, 3].map(urls).into();
+    assert_eq!(own.begin(), NewcomerStep::Ask { peers, request: AdmissionRequest::Status });
 }
 
 #[test]
@@ -464,15 +438,15 @@ fn a_member_that_has_skipped_its_restore_bootstraps_only_a_restored_cluster() {
         Newcomer::new(plan, DirectoryIdentity::new(DirectoryId(id)), id)
     };
     let waits = |witness: &str| NewcomerStep::Wait(Wait::NoData { witness: witness.to_owned() });
-    assert_eq!(attempt(&mut skipping(1), &mut [newcomer(2, 2, false)]), waits("m1"));
+    let others = &mut [newcomer(2, 2, false), newcomer(3, 3, false)];
+    assert_eq!(attempt(&mut skipping(1), others), waits("m1"));
     let mut empty = newcomer(1, 1, true);
     assert_eq!(attempt(&mut empty, &mut [newcomer(2, 2, true), skipping(3)]), waits("m3"));
     assert_eq!(empty.record().bootstrap_vote.as_ref().unwrap().accepted, None);
     let after_its_restart = &mut [newcomer(2, 2, true), newcomer(3, 3, true)];
     assert_eq!(attempt(&mut empty, after_its_restart), waits("m3"));
 
-    let record = DirectoryIdentity::of_restored(DirectoryId(1), &store(None)).unwrap();
-    let step = attempt(&mut Newcomer::new(plan(1, false), record, 1), &mut [skipping(2)]);
+    let step = attempt(&mut restored(1, 1), &mut [skipping(2), skipping(3)]);
     assert!(matches!(step, NewcomerStep::Admitted(_)), "{step:?}");
 }
 
@@ -513,64 +487,41 @@ fn a_later_restore_of_any_backup_skips_further() {
 }
 
 #[test]
-fn an_interrupted_join_may_be_repeated_if_no_quorum_has_depended_on_it() {
-    for (voters, is_learner, has_served, is_admitted) in [
-        (1, false, false, true),
-        (1, false, true, false),
-        (2, false, false, false),
-        (2, true, false, true),
-        (2, true, true, false),
-        (3, false, false, true),
-    ] {
-        let reply = |id| {
-            let Ok(AdmissionResponse::Running(mut member)) = running(id, &[(1, 7)]) else {
-                unreachable!()
-            };
-            member.members.push(Member { id: 4, ..Member::default() });
-            member.members.truncate(1 + voters);
-            member.members[0].is_learner = is_learner;
-            member.members[0].client_urls = if has_served { urls(9) } else { Vec::new() };
-            Ok(AdmissionResponse::Running(member))
+fn an_interrupted_join_is_repeated_on_a_successor_once_the_leader_has_committed_it() {
+    let led = |id| changed(running(id, &[(1, 7)]), |it| it.has_leader = true);
+    let mut own = newcomer(1, 10, false);
+    let step = step_after(&mut own, [led(2), led(3)]);
+    let NewcomerStep::Rejoin { request, .. } = step else { panic!("{step:?}") };
+    let successor = DirectoryId(7).successor();
+    assert_eq!((request.directory_id, own.record().directory_id), (successor.0, DirectoryId(10)));
+
+    let store = store(None);
+    let decide = |known: DirectoryId, connected: &[MemberId]| {
+        let leader = RejoinLeader {
+            own: MemberId(2),
+            leads: true,
+            rejoins: false,
+            members: store.members(),
+            handshake_identity: &identity(Some(LOG), &[(1, known.0)]),
+            connected,
+            unix_seconds: 1,
         };
-        let mut plan = plan(1, false);
-        plan.bootstrap_peers.push(InitialMember { id: 4, name: String::new(), peer_urls: urls(4) });
-        let mut own = Newcomer::new(plan, DirectoryIdentity::new(DirectoryId(10)), 1);
-        own.begin();
-        let step = own.receive((2..).take(voters).map(reply).collect(), Duration::ZERO, |_| None);
-        assert_eq!(matches!(step, NewcomerStep::Admitted(_)), is_admitted, "{step:?}");
-        assert_eq!(own.record().directory_id == DirectoryId(7).successor(), is_admitted);
-        if voters > 1 {
-            let step =
-                after(false, [reply(2), if voters == 3 { reply(3) } else { Err(String::new()) }]);
-            assert_eq!(
-                step,
-                NewcomerStep::KnownWithOtherDirectory(MemberId(1)),
-                "a voter is silent"
-            );
-        }
-    }
+        leader.plan_change(&request).map(drop)
+    };
+    assert_eq!(decide(DirectoryId(7), &[MemberId(3)]), Ok(()));
+    assert_eq!(decide(DirectoryId(7), &[]), Err(RejoinRefusal::NoQuorum));
+    assert_eq!(decide(successor, &[MemberId(3)]), Err(RejoinRefusal::DirectoryKnown(MemberId(1))));
+
+    own.granted(&request);
+    assert!(matches!(step_after(&mut own, [led(2), silent()]), NewcomerStep::Admitted(_)));
+    assert_eq!(own.record().directory_id, successor);
 }
 
 #[test]
-fn a_third_voter_starts_over_once_the_others_have_all_that_it_has_acknowledged() {
-    let reply = |id, (term, applied, last_index)| {
-        let Ok(AdmissionResponse::Running(mut member)) = running(id, &[(1, 7)]) else {
-            unreachable!()
-        };
-        member.handshake_identity.nonces = nonces(applied, term, &[]);
-        let member = RunningMember { has_leader: true, last_index, ..member };
-        Ok(AdmissionResponse::Running(member))
-    };
+fn the_second_of_two_voters_repeats_its_join_without_a_leader() {
     let mut own = newcomer(1, 10, false);
-    let mut attempt = |leader, follower| {
-        own.begin();
-        own.receive(vec![reply(2, leader), reply(3, follower)], Duration::ZERO, |_| None)
-    };
-    for follower in [(4, 20, 20), (5, 18, 18), (5, 19, 20)] {
-        assert_eq!(attempt((5, 20, 20), follower), NewcomerStep::Wait(Wait::LaggingVoters));
-    }
-    // Later writes do not postpone it.
-    assert!(matches!(attempt((5, 28, 30), (5, 20, 25)), NewcomerStep::Admitted(_)));
+    let first = changed(running(2, &[(1, 7)]), |it| it.members.truncate(2));
+    assert!(matches!(step_after(&mut own, [first, silent()]), NewcomerStep::Admitted(_)));
     assert_eq!(own.record().directory_id, DirectoryId(7).successor());
 }
 

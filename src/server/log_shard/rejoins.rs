@@ -1,4 +1,4 @@
-//! Serves the requests of `--auto-rejoin`: proposes what the [leader
+//! Serves the requests of newcomers: proposes what the [leader
 //! decides](urd_member::admission::rejoin).
 
 use std::cell::OnceCell;
@@ -17,12 +17,12 @@ use urd_start::admission_io::roster::Roster;
 use urd_start::member_list;
 use urd_store::command::{BatchBuilder, Command, CommandKind};
 
-/// The leader's side of `--auto-rejoin`.
+/// The leader's side of a join.
 pub struct Rejoins {
     shard: Rc<ServerShard>,
     roster: Rc<Roster>,
-    /// Whether this member has `--auto-rejoin`. Otherwise it only records the id of a member's
-    /// first data directory.
+    /// Whether this member has `--auto-rejoin`. Otherwise it only records the directory of a
+    /// member that has never served.
     may_replace_members: bool,
     pub transport: OnceCell<Weak<PeerTransport>>,
     /// Held while a request is handled.
@@ -48,8 +48,6 @@ impl Rejoins {
         let request = RejoinRequest::decode(body).map_err(|error| error.to_string())?;
         match self.decide(&request)? {
             RejoinChange::Nothing => {}
-            // The member has never had a data directory, so it has lost nothing. The cluster only
-            // records the id of this one.
             RejoinChange::Record(disk) => self.propose(&Command::Identify(disk)).await?,
             RejoinChange::Replace(add) => {
                 let member = MemberId(add.replaces);

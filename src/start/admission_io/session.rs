@@ -14,12 +14,13 @@ use bytes::Bytes;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use prost::Message as _;
 use raft::eraftpb::Message;
-use urd_base::identity::MemberIdentity;
+use urd_base::identity::{BootstrapWith, MemberIdentity};
 use urd_base::ids::MemberId;
+use urd_base::limits::PEER_RETRY_MAX;
 use urd_base::random;
 use urd_base::throttle::Throttle;
 use urd_client::tls::TlsIdentity;
-use urd_config::Config;
+use urd_config::{Config, DEFAULT_PEER_URL};
 use urd_member::admission::rejoin::RejoinRequest;
 use urd_member::admission::{
     AdmissionReply, AdmissionRequest, AdmissionResponse, Admitted, DirectoryIdentity, Newcomer,
@@ -48,6 +49,8 @@ pub const STATUS: &str = "asking the other members of the cluster";
 /// The pause between two attempts grows from the first of these to the second.
 const PAUSE_MIN: Duration = Duration::from_millis(10);
 const PAUSE_MAX: Duration = Duration::from_millis(250);
+/// Longer than any pause between two attempts of a running member to reach a peer.
+const PATIENCE: Duration = PEER_RETRY_MAX.saturating_add(Duration::from_millis(500));
 /// Time before the first warning: the members of a new cluster rarely start at the same moment.
 const WARNING_DELAY: Duration = Duration::from_secs(1);
 /// The same warning is repeated after this time.
@@ -68,14 +71,15 @@ pub fn newcomer_plan(config: &Config, role: NewcomerRole) -> NewcomerPlan {
         identity: config.identity(),
         bootstrap_peers: config.initial_members(),
         role,
+        bootstrap_with: config.bootstrap_with,
         rejoins: config.auto_rejoin,
         expects_data: false,
-        patience: config.election_timeout,
+        patience: PATIENCE,
     }
 }
 
 /// Asks the other initial members whether the cluster runs, for a member that would restore a
-/// backup otherwise. With `--auto-rejoin`, waits for all of them.
+/// backup otherwise.
 ///
 /// # Errors
 /// A port fails, or a signal has arrived.
@@ -96,14 +100,17 @@ pub fn is_cluster_running(config: &Config, start: StartContext<'_>) -> Result<bo
 /// The member must not join, a port or the directory fails, or a signal has arrived.
 pub fn run(
     config: &Config,
-    plan: NewcomerPlan,
+    mut plan: NewcomerPlan,
     record: DirectoryIdentity,
     start: StartContext<'_>,
 ) -> Result<Decision, RunError> {
     let StartContext { certificates, stop, manager, .. } = start;
-    let bootstraps_alone = plan.bootstrap_peers.len() == 1;
-    // A joiner takes no part in bootstrapping, so nobody needs its responses.
-    let must_respond = plan.role != NewcomerRole::Joiner;
+    // No other machine can dial the default URL.
+    let bootstraps_alone = matches!(&plan.bootstrap_peers[..], [sole]
+        if sole.peer_urls == [DEFAULT_PEER_URL] || plan.bootstrap_with == BootstrapWith::Majority);
+    if bootstraps_alone {
+        plan.patience = Duration::ZERO;
+    }
     // The id of a new raft log is drawn from this seed.
     let random = random::unpredictable().map_err(RunError::Random)?;
     let newcomer = Newcomer::new(plan, record, random);
@@ -115,7 +122,7 @@ pub fn run(
     if bootstraps_alone {
         return session.decide_alone(newcomer);
     }
-    let listeners = if must_respond { open_peer_listeners(config, start)? } else { Vec::new() };
+    let listeners = open_peer_listeners(config, start)?;
     tracing::info!("asking the other members for the member list");
     let is_restored = newcomer.record().restored_from.is_some();
     let session = move || session.run(newcomer, listeners);
@@ -144,7 +151,7 @@ struct Session {
 }
 
 impl Session {
-    /// The only initial member has nobody to ask, so it needs no executor.
+    /// A member that neither asks nor waits for others needs no executor.
     fn decide_alone(&self, mut newcomer: Newcomer) -> Result<Decision, RunError> {
         let mut step = newcomer.begin();
         // There are no peers, so each request completes immediately without replies.
@@ -222,7 +229,9 @@ impl Session {
                 // The cluster will store this directory's id, so it must be durable first.
                 NewcomerStep::Rejoin { peers, request } => {
                     service.persist_record()?;
-                    self.request_rejoin(&peers, &request, &mut warnings).await;
+                    if self.request_rejoin(&peers, &request, &mut warnings).await {
+                        service.newcomer.borrow_mut().granted(&request);
+                    }
                 }
                 NewcomerStep::Wait(wait) => self.warn_of_wait(&wait, &mut warnings),
                 NewcomerStep::Admitted(admitted) => {
@@ -277,13 +286,14 @@ impl Session {
         replies
     }
 
-    /// Tries one peer after another, because only the leader can grant the request.
+    /// Tries one peer after another, because only the leader can grant the request. Returns whether
+    /// it has.
     async fn request_rejoin(
         &self,
         peers: &[Vec<String>],
         request: &RejoinRequest,
         warnings: &mut WaitWarnings,
-    ) {
+    ) -> bool {
         let mut reasons = Vec::new();
         for urls in peers {
             match wire::send(
@@ -294,20 +304,27 @@ impl Session {
             )
             .await
             {
-                Ok(_) => return,
+                Ok(_) => return true,
                 Err(reason) => reasons.push(format!("{}: {reason}", urls.join(","))),
             }
         }
-        let text = format!(
-            "--auto-rejoin cannot replace the former member yet: {}. That needs a leader that \
-             also runs with --auto-rejoin. Only if quorum is permanently lost, start a member that \
-             has data with --force-new-cluster. If this member has never run, start it once \
-             without --auto-rejoin",
-            reasons.join("; ")
-        );
+        let reasons = reasons.join("; ");
+        let text = if request.keeps_id {
+            format!(
+                "this member waits: the leader has not recorded its data directory yet: {reasons}. \
+                 Start the members that are down, and check that this one reaches the leader"
+            )
+        } else {
+            format!(
+                "--auto-rejoin cannot replace the former member yet: {reasons}. That needs a \
+                 leader that also runs with --auto-rejoin. Only if quorum is permanently lost, \
+                 start a member that has data with --force-new-cluster"
+            )
+        };
         if warnings.admit(&text) {
             tracing::warn!("{text}");
         }
+        false
     }
 
     fn find_own_id(&self, running: &RunningMember) -> Result<MemberId, RunError> {

@@ -1,267 +1,256 @@
-//! A newcomer has reached running members: decides whether it takes an id, replaces a member, or
-//! waits.
+//! A newcomer has reached running members: decides whether it may take its member id.
+//!
+//! If the id has been used on another directory, its votes and entries are lost, and a quorum with
+//! this directory could lack an acknowledged write. Silence says nothing about that, so the
+//! newcomer needs one of two proofs:
+//!
+//! - **Committed.** The leader has committed "member M is directory D" without M. So a majority of
+//!   the voters has every committed entry without M, and no earlier election can still succeed.
+//! - **Unanimous.** Every other voter has responded, and none has met another directory of M. A
+//!   member records a peer's directory before it accepts its messages, so no quorum has included M.
+//!   If there is only one other voter, it does not matter what it has met: it was in every quorum.
+//!
+//! A member that has served clients is replaced under a new id instead.
 
-use urd_base::identity::{InitialMember, MemberIdentity};
+use std::collections::BTreeSet;
+
+use urd_base::coverage::RarePath;
+use urd_base::history::{DirectoryId, LogId};
 use urd_base::ids::MemberId;
 use urd_store::members::{Member, has_run};
 
-use super::join_plan::{IdUse, JoinFacts, JoinPlan, RejoinPolicy};
-use super::repeated_join::Forgetting;
-use super::wait::{Absence, Wait};
-use super::{Admitted, Newcomer, NewcomerRole, NewcomerStep};
-use crate::admission::handshake_identity::{describe_log, may_be_same_log};
-use crate::admission::messages::{BootstrapPeer, RunningMember};
+use super::plan::{NewcomerPlan, NewcomerRole};
+use super::step::NewcomerStep;
+use super::survey::{Survey, Verdict};
+use super::wait::{Absence, Peer, Wait};
+use crate::admission::bootstrap::BootstrapDecision;
+use crate::admission::handshake_identity::may_be_same_log;
+use crate::admission::messages::{AdmissionResponse, RunningMember};
 use crate::admission::rejoin::{RejoinRequest, find_by_peer_urls};
 
-impl Newcomer {
-    /// If there is a reason, the caller treats `member` as if it had not responded.
-    pub(super) fn reason_not_to_join(&self, member: &RunningMember) -> Option<Absence> {
-        if self.cluster().is_some_and(|cluster| cluster != member.cluster) {
-            return Some(Absence::ClusterMismatch(member.cluster));
-        }
-        // An empty directory fits any log, and a restored one only a log that began with its data.
-        self.record.restored_from?;
-        if member.bootstrap.as_ref().is_some_and(|it| self.record.has_first_data_of(it)) {
-            return None;
-        }
-        let log = describe_log(member.handshake_identity.log);
-        Some(Absence::Other(format!(
-            "it runs with other data ({log}). Either restore it from the same backup and with the same tool as this member, or \
-             move the data directory of this member away and let it join"
-        )))
-    }
+/// The running members of the log that a newcomer joins.
+pub(super) struct RunningLog {
+    responders: Vec<(Peer, RunningMember)>,
+    /// The responder whose member list counts.
+    pub(super) most_advanced: RunningMember,
+}
 
-    /// Takes the id that the `running` members list for this process, unless that id has run on
-    /// another directory, whose votes and entries are lost. In that case the process is refused or,
-    /// with `--auto-rejoin`, asks the leader to replace the member. `waiting` are the peers that
-    /// have responded, but are not admitted yet.
-    pub(super) fn join(
-        &mut self,
-        running: Vec<RunningMember>,
-        waiting: &[BootstrapPeer],
-        find_own_id: impl FnOnce(&RunningMember) -> Option<MemberId>,
-    ) -> NewcomerStep {
-        let Some(members) = members_of_joinable_log(running) else {
-            return NewcomerStep::Wait(Wait::DifferentLogs);
-        };
+/// What the responders know of a member's directory.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Known {
+    Nothing,
+    /// It has taken part in the bootstrap, but nobody has met it since.
+    AtBootstrap(DirectoryId),
+    /// The newest one that a responder has met, or that the log records.
+    Recorded(DirectoryId),
+    /// Unrelated directories, or a member that has served before directories were recorded.
+    Unidentified,
+}
+
+impl RunningLog {
+    /// All of `running` if they share a log, or else those of the only log that has a leader.
+    pub(super) fn among(mut running: Vec<(&Peer, &RunningMember)>) -> Result<Self, Wait> {
+        if let Some(&(_, led)) = running.iter().find(|(_, member)| member.has_leader) {
+            running.retain(|(_, member)| member.has_leader || have_same_log(member, led));
+        }
+        let members = || running.iter().map(|(_, member)| *member);
+        if !members().all(|one| members().all(|other| have_same_log(one, other))) {
+            let peers = running.iter().map(|(peer, _)| (*peer).clone());
+            return Err(Wait::DifferentLogs(peers.collect()));
+        }
         // A member that has joined lists no members until it has its snapshot.
-        let with_member_list = members.iter().filter(|member| !member.members.is_empty());
-        let Some(most_advanced) = with_member_list.max_by_key(|member| member.applied_index())
-        else {
-            return NewcomerStep::Wait(Wait::Snapshot);
+        let with_list = members().filter(|member| !member.members.is_empty());
+        let most_advanced = with_list.max_by_key(|it| it.applied_index()).ok_or(Wait::Snapshot)?;
+        Ok(Self {
+            most_advanced: most_advanced.clone(),
+            responders: running.iter().map(|&(peer, it)| (peer.clone(), it.clone())).collect(),
+        })
+    }
+
+    pub(super) fn id(&self) -> Option<LogId> {
+        self.members().find_map(|member| member.handshake_identity.log)
+    }
+
+    pub(super) fn bootstrap(&self) -> Option<&BootstrapDecision> {
+        self.members().find_map(|member| member.bootstrap.as_ref())
+    }
+
+    /// If not, a member that begins with the first state could form a quorum of former voters.
+    pub(super) fn has_initial_voters(&self, plan: &NewcomerPlan) -> bool {
+        let initial: BTreeSet<_> = plan.bootstrap_peers.iter().map(|it| it.id).collect();
+        initial == self.voters().map(|it| it.id).collect()
+    }
+
+    pub(super) fn decide(
+        self,
+        survey: &Survey<'_>,
+        find_own_id: impl FnOnce(&RunningMember) -> Option<MemberId>,
+    ) -> Verdict {
+        let Some(own) = self.find_own_member(survey, find_own_id) else {
+            // With `--auto-rejoin`, the responders may lag, or the member may be added soon.
+            return self.replace(survey, MemberId(0)).unwrap_or_else(|| {
+                Verdict::Step(NewcomerStep::NotInCluster(Box::new(self.most_advanced)))
+            });
         };
-        let own_member = self.find_own_member(most_advanced, find_own_id);
-        let facts = JoinFacts {
-            id_use: own_member
-                .map_or(IdUse::NotListed, |own| self.id_use(own, most_advanced, &members, waiting)),
-            policy: match (self.plan.rejoins, self.record.restored_from) {
-                (false, _) => RejoinPolicy::Manual,
-                (true, None) => RejoinPolicy::Automatic,
-                (true, Some(_)) => RejoinPolicy::AutomaticWithFixedId,
-            },
-            is_restored: self.record.restored_from.is_some(),
-            records_directories: most_advanced.handshake_identity.log.is_some(),
-        };
-        let id = MemberId(own_member.map_or(0, |own| own.id));
-        let request = RejoinRequest { member: id.0, ..Default::default() };
-        match facts.plan() {
-            JoinPlan::TakeId => self.admit(id, most_advanced, &members),
-            JoinPlan::StartOverAs(directory_id) => {
-                self.record.directory_id = directory_id;
-                self.admit(id, most_advanced, &members)
+        let member = MemberId(own.id);
+        let this = survey.record.directory_id;
+        let known = self.known_directory(own);
+        let missing = self.missing_voters(survey, own);
+        let (directory, is_unanimous) = match known {
+            Known::Recorded(it) | Known::AtBootstrap(it) if it == this || this.succeeds(it) => {
+                return Verdict::Enter { member, directory: this, log: Box::new(self) };
             }
-            JoinPlan::RecordDirectory => self.request_rejoin(
-                most_advanced,
-                RejoinRequest { is_first_directory: true, ..request },
-            ),
-            JoinPlan::ReplaceMember => self.request_rejoin(most_advanced, request),
-            JoinPlan::WaitForVoters => NewcomerStep::Wait(Wait::LaggingVoters),
-            JoinPlan::WaitForRestores => NewcomerStep::Wait(Wait::RepeatedRestore),
-            JoinPlan::RefuseUsedId => NewcomerStep::KnownWithOtherDirectory(id),
-            JoinPlan::RefuseUnlisted => NewcomerStep::NotInCluster(Box::new(most_advanced.clone())),
+            Known::Nothing | Known::AtBootstrap(_) => (this, missing.is_empty()),
+            Known::Recorded(former) if !has_run(own) => {
+                RarePath::RepeatedJoin.mark_test_coverage();
+                let is_pair = self.voters().filter(|it| it.id != own.id).count() == 1;
+                (former.successor(), is_pair && missing.is_empty())
+            }
+            Known::Recorded(_) | Known::Unidentified => return self.refuse(survey, member),
+        };
+        // Restored data come with the initial voters, which only a member that has forgotten
+        // nothing may still believe in.
+        let may_forget = !is_unanimous || directory != this;
+        if may_forget
+            && survey.record.restored_from.is_some()
+            && !self.has_initial_voters(survey.plan)
+        {
+            return self.refuse(survey, member);
+        }
+        if is_unanimous {
+            RarePath::UnanimousProof.mark_test_coverage();
+            return Verdict::Enter { member, directory, log: Box::new(self) };
+        }
+        // A log records directories only once it has an id.
+        if self.id().is_some() && self.members().any(|it| it.has_leader) {
+            return self.ask_leader(RejoinRequest {
+                member: own.id,
+                name: own.name.clone(),
+                peer_urls: own.peer_urls.clone(),
+                directory_id: directory.0,
+                keeps_id: true,
+            });
+        }
+        RarePath::WaitForProof.mark_test_coverage();
+        Wait::Proof { missing, running: self.peers() }.into()
+    }
+
+    /// For an id that this directory cannot take.
+    fn refuse(&self, survey: &Survey<'_>, member: MemberId) -> Verdict {
+        if survey.record.restored_from.is_some() {
+            RarePath::WaitAfterRepeatedRestore.mark_test_coverage();
+            return Wait::RepeatedRestore(self.peers()).into();
+        }
+        self.replace(survey, member)
+            .unwrap_or(Verdict::Step(NewcomerStep::KnownWithOtherDirectory(member)))
+    }
+
+    /// `None` without `--auto-rejoin`, and for restored data, which are tied to their member id.
+    fn replace(&self, survey: &Survey<'_>, member: MemberId) -> Option<Verdict> {
+        let may_replace = survey.plan.rejoins && survey.record.restored_from.is_none();
+        let own = survey.plan.own_initial_member().filter(|_| may_replace)?;
+        Some(self.ask_leader(RejoinRequest {
+            member: member.0,
+            name: own.name.clone(),
+            peer_urls: own.peer_urls.clone(),
+            directory_id: survey.record.directory_id.0,
+            keeps_id: false,
+        }))
+    }
+
+    /// Asks all responders, because the leader is unknown.
+    fn ask_leader(&self, request: RejoinRequest) -> Verdict {
+        let peers = self.responders.iter().map(|(peer, _)| peer.urls.clone()).collect();
+        Verdict::Step(NewcomerStep::Rejoin { peers, request })
+    }
+
+    fn known_directory(&self, member: &Member) -> Known {
+        let id = MemberId(member.id);
+        let mut met = self.members().filter_map(|it| it.handshake_identity.directory_ids.get(&id));
+        let newest = met.clone().copied().reduce(|a, b| if b.succeeds(a) { b } else { a });
+        match newest {
+            Some(newest) if met.all(|it| *it == newest || newest.succeeds(*it)) => {
+                Known::Recorded(newest)
+            }
+            None if !has_run(member) => self
+                .bootstrap()
+                .and_then(|it| it.directory_ids.get(&id))
+                .map_or(Known::Nothing, |it| Known::AtBootstrap(*it)),
+            _ => Known::Unidentified,
         }
     }
 
-    /// After an interrupted join, this also remembers the ends of the voters' logs for the next
-    /// attempt.
-    fn id_use(
-        &mut self,
-        own: &Member,
-        most_advanced: &RunningMember,
-        members: &[RunningMember],
-        waiting: &[BootstrapPeer],
-    ) -> IdUse {
-        let id = MemberId(own.id);
-        let this = self.record.directory_id;
-        let mut known =
-            members.iter().filter_map(|it| it.handshake_identity.directory_ids.get(&id).copied());
-        let newest = known.clone().reduce(|a, b| if b.succeeds(a) { b } else { a });
-        let at_bootstrap =
-            members.iter().find_map(|it| it.bootstrap.as_ref()?.directory_ids.get(&id).copied());
-        match (newest, at_bootstrap) {
-            (Some(_), _) if known.all(|it| it == this) => IdUse::ThisDirectory,
-            (Some(_), Some(_)) if self.record.restored_from.is_none() => IdUse::OtherDirectory,
-            (Some(former), _) => match self.repeated_join.judge(own, most_advanced, members) {
-                Forgetting::Safe => IdUse::InterruptedJoin(former),
-                Forgetting::Later => IdUse::InterruptedJoinWhileVotersLag,
-                Forgetting::Unsafe => IdUse::OtherDirectory,
-            },
-            // A log without an id has no directory ids either, so `has_run` is the fallback.
-            (None, _) if has_run(own) => IdUse::OtherDirectory,
-            (None, Some(first)) if first == this => IdUse::ThisDirectory,
-            (None, Some(_)) if self.are_others_restored_again(most_advanced, members, waiting) => {
-                IdUse::Never
+    /// The voters other than `own` that cannot say which directories they have met.
+    ///
+    /// One that is a newcomer itself has met none, provided that it has had no other directory.
+    /// The responders can rule that out unless such newcomers are a quorum by themselves.
+    fn missing_voters(&self, survey: &Survey<'_>, own: &Member) -> Vec<(Peer, Absence)> {
+        let runs = |id| self.members().any(|it| it.member.0 == id && !it.is_superseded);
+        let mut missing = Vec::new();
+        let mut unknown = Vec::new();
+        for voter in self.voters().filter(|it| it.id != own.id && !runs(it.id)) {
+            let peer = Peer::from(voter);
+            let reply = survey.all().find(|(asked, _)| asked.shares_url_with(&peer));
+            let directory = match reply.map(|(_, reply)| reply) {
+                Some(Ok(AdmissionResponse::BootstrapPeer(it))) => Ok(Some(it.directory_id)),
+                Some(Ok(AdmissionResponse::Joining | AdmissionResponse::Restoring)) => Ok(None),
+                Some(Ok(AdmissionResponse::Running(_))) => Err(Absence::OtherData),
+                Some(Err(reason)) => Err(Absence::Silent(reason.clone())),
+                None => Err(Absence::Silent("it was not asked".to_owned())),
+            };
+            match (directory, self.known_directory(voter)) {
+                (Err(absence), _) => missing.push((peer, absence)),
+                (Ok(_), Known::Nothing) => unknown.push((peer, Absence::NoData)),
+                (Ok(Some(now)), Known::AtBootstrap(it) | Known::Recorded(it)) if now == it => {}
+                (Ok(_), _) => missing.push((peer, Absence::NoData)),
             }
-            (None, Some(_)) if !was_in_no_quorum(most_advanced, members) => IdUse::OtherDirectory,
-            (None, _) if all_other_voters_respond(id, most_advanced, members) => IdUse::Never,
-            (None, _) => IdUse::UnknownWhileVotersAreSilent,
         }
-    }
-
-    /// Whether the `running` members have never had a leader, and all other voters have been
-    /// restored from the same backup since. Their former directories may have been a quorum, but the
-    /// operator has discarded each of them. An empty directory proves no such intent, because its
-    /// volume may only be missing.
-    fn are_others_restored_again(
-        &self,
-        most_advanced: &RunningMember,
-        running: &[RunningMember],
-        waiting: &[BootstrapPeer],
-    ) -> bool {
-        let backup = self.record.restored_from;
-        let is_accounted_for = |id: MemberId| {
-            id == self.plan.identity.member
-                || running.iter().any(|it| it.member == id)
-                || waiting.iter().any(|it| it.id() == id && it.restored_from == backup)
-        };
-        backup.is_some()
-            && !running.iter().any(RunningMember::has_had_leader)
-            && most_advanced.members.iter().all(|voter| is_accounted_for(MemberId(voter.id)))
-    }
-
-    fn own_initial_member(&self) -> Option<&InitialMember> {
-        self.plan.bootstrap_peers.iter().find(|peer| peer.id == self.plan.identity.member.0)
+        if 2 * (unknown.len() + usize::from(!own.is_learner)) > self.voters().count() {
+            missing.append(&mut unknown);
+        }
+        missing
     }
 
     /// `find_own_id` matches all of `--initial-cluster` against the member list, as etcd does for a
     /// joiner, which does not know its id.
-    fn find_own_member<'a>(
+    fn find_own_member(
         &self,
-        running: &'a RunningMember,
+        survey: &Survey<'_>,
         find_own_id: impl FnOnce(&RunningMember) -> Option<MemberId>,
-    ) -> Option<&'a Member> {
-        let by_id = |id: MemberId| running.members.iter().find(|member| member.id == id.0);
-        let has_restored_data = self.record.restored_from.is_some();
-        if has_restored_data {
-            return by_id(self.plan.identity.member);
-        }
+    ) -> Option<&Member> {
+        let Survey { plan, record, .. } = survey;
+        let listed = &self.most_advanced.members;
         // `--auto-rejoin` looks for the peer URLs first, since a member gets a new id when it is
         // replaced.
-        if self.plan.rejoins
-            && let Some(own) = self.own_initial_member()
-            && let Some(found) = find_by_peer_urls(running.members.iter(), &own.peer_urls)
+        if plan.rejoins
+            && record.restored_from.is_none()
+            && let Some(own) = plan.own_initial_member()
+            && let Some(found) = find_by_peer_urls(listed.iter(), &own.peer_urls)
         {
             return Some(found);
         }
-        match self.plan.role {
-            NewcomerRole::Joiner => by_id(find_own_id(running)?),
-            NewcomerRole::BootstrapPeer | NewcomerRole::Restorer => {
-                by_id(self.plan.identity.member)
-            }
-        }
+        let id = match plan.role {
+            NewcomerRole::Joiner => find_own_id(&self.most_advanced)?,
+            NewcomerRole::BootstrapPeer | NewcomerRole::Restorer => plan.identity.member,
+        };
+        listed.iter().find(|member| member.id == id.0)
     }
 
-    /// Completes `request`, and addresses it to all other members because the leader is unknown.
-    fn request_rejoin(&self, running: &RunningMember, request: RejoinRequest) -> NewcomerStep {
-        let Some(own_member) = self.own_initial_member() else {
-            return NewcomerStep::NotInCluster(Box::new(running.clone()));
-        };
-        let urls = running.members.iter().map(|member| member.peer_urls.clone());
-        let own_in_list = find_by_peer_urls(running.members.iter(), &own_member.peer_urls);
-        let peers =
-            urls.filter(|urls| own_in_list.is_none_or(|it| it.peer_urls != *urls)).collect();
-        let request = RejoinRequest {
-            name: own_member.name.clone(),
-            peer_urls: own_member.peer_urls.clone(),
-            directory_id: self.record.directory_id.0,
-            ..request
-        };
-        NewcomerStep::Rejoin { peers, request }
+    fn members(&self) -> impl Iterator<Item = &RunningMember> + Clone {
+        self.responders.iter().map(|(_, member)| member)
     }
 
-    /// Binds this directory to the log of `members`, and decides whether it needs a snapshot.
-    fn admit(
-        &mut self,
-        id: MemberId,
-        most_advanced: &RunningMember,
-        members: &[RunningMember],
-    ) -> NewcomerStep {
-        let identity = MemberIdentity { cluster: most_advanced.cluster, member: id };
-        let log = members.iter().find_map(|member| member.handshake_identity.log);
-        let bootstrap = members.iter().find_map(|member| member.bootstrap.clone());
-        let log_began_with_own_data = match &bootstrap {
-            Some(bootstrap) => self.record.has_first_data_of(bootstrap),
-            // A log of an earlier release or of etcd is assumed to have begun empty. This directory
-            // is empty too, because `reason_not_to_join` keeps a restored one out of such a log.
-            None => log.is_none_or(|log| log.assigned_by_upgrade),
-        };
-        let is_bootstrap_peer =
-            self.plan.role != NewcomerRole::Joiner && identity == self.plan.identity;
-        let snapshot_sources = if is_bootstrap_peer && log_began_with_own_data {
-            None
-        } else {
-            Some(most_advanced.members.clone())
-        };
-        self.record.admit(log, most_advanced.handshake_identity.directory_ids.clone(), bootstrap);
-        NewcomerStep::Admitted(Admitted { identity, snapshot_sources })
+    fn peers(&self) -> Vec<Peer> {
+        self.responders.iter().map(|(peer, _)| peer.clone()).collect()
+    }
+
+    fn voters(&self) -> impl Iterator<Item = &Member> {
+        self.most_advanced.members.iter().filter(|member| !member.is_learner)
     }
 }
 
-pub(super) fn have_same_log(one: &RunningMember, other: &RunningMember) -> bool {
+fn have_same_log(one: &RunningMember, other: &RunningMember) -> bool {
     one.cluster == other.cluster
         && may_be_same_log(one.handshake_identity.log, other.handshake_identity.log)
         && one.handshake_identity.nonces.fork(&other.handshake_identity.nonces).is_none()
-}
-
-/// Selects the members that a new process joins: all of `running` if they share one raft log, or
-/// else those of the only log that has a leader. `None` if the logs differ, and none or several
-/// have a leader.
-fn members_of_joinable_log(mut running: Vec<RunningMember>) -> Option<Vec<RunningMember>> {
-    if let Some(with_leader) = running.iter().find(|member| member.has_leader).cloned() {
-        running.retain(|member| member.has_leader || have_same_log(member, &with_leader));
-    }
-    let all_have_same_log =
-        running.iter().all(|one| running.iter().all(|other| have_same_log(one, other)));
-    all_have_same_log.then_some(running)
-}
-
-/// The voters that are not among the `responders`. `None` if they are a quorum.
-fn silent_minority(
-    most_advanced: &RunningMember,
-    responders: &[RunningMember],
-) -> Option<Vec<MemberId>> {
-    let voters = most_advanced.members.iter().filter(|it| !it.is_learner).map(|it| MemberId(it.id));
-    let silent: Vec<_> =
-        voters.clone().filter(|id| responders.iter().all(|it| it.member != *id)).collect();
-    (2 * silent.len() <= voters.count()).then_some(silent)
-}
-
-/// Whether a member that none of the `responders` has met cannot have been in a quorum.
-/// A silent voter may have met it. However, if every quorum needs a responder, and those have met no
-/// silent voter, then only responders have been leaders.
-fn was_in_no_quorum(most_advanced: &RunningMember, responders: &[RunningMember]) -> bool {
-    let was_met = |id: &MemberId| {
-        responders.iter().any(|it| it.handshake_identity.directory_ids.contains_key(id))
-    };
-    silent_minority(most_advanced, responders).is_some_and(|silent| !silent.iter().any(was_met))
-}
-
-fn all_other_voters_respond(
-    own: MemberId,
-    most_advanced: &RunningMember,
-    responders: &[RunningMember],
-) -> bool {
-    let mut others =
-        most_advanced.members.iter().filter(|voter| !voter.is_learner && voter.id != own.0);
-    others.all(|voter| responders.iter().any(|member| member.member.0 == voter.id))
 }

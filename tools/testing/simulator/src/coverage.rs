@@ -45,7 +45,9 @@ impl PathCoverage {
     /// The paths that no run has taken.
     #[must_use]
     pub fn missed(&self) -> Vec<RarePath> {
-        RarePath::ALL.iter().copied().filter(|path| !self.0.contains_key(path)).collect()
+        // Only the disasters start members on new directories.
+        let paths = RarePath::ALL.iter().filter(|path| path.folder() != "src/member/admission");
+        paths.copied().filter(|path| !self.0.contains_key(path)).collect()
     }
 }
 

@@ -10,8 +10,8 @@ use urd_base::ids::MemberId;
 use urd_base::version::SUPPORTED_VERSIONS;
 use urd_member::admission::rejoin::{RejoinChange, RejoinLeader, RejoinRequest};
 use urd_member::admission::{
-    AdmissionRequest, AdmissionResponse, Admitted, DirectoryIdentity, Newcomer, NewcomerPlan,
-    NewcomerRole, NewcomerStep, RunningMember, TermNonces,
+    AdmissionRequest, AdmissionResponse, Admitted, BootstrapWith, DirectoryIdentity, Newcomer,
+    NewcomerPlan, NewcomerRole, NewcomerStep, RunningMember, TermNonces,
 };
 use urd_member::repair::RestartFacts;
 use urd_start::admission_io::wire;
@@ -46,7 +46,11 @@ pub(super) fn begin(site: &mut DisasterSite, machine: usize) -> Result<(), Viola
         identity: site.manifest.identity(machine),
         bootstrap_peers: site.manifest.bootstrap_peers.clone(),
         role,
-        rejoins: site.manifest.rejoins && site.bug != Some(Bug::TrustSilence),
+        bootstrap_with: match site.bug {
+            Some(Bug::TrustSilence) => BootstrapWith::Majority,
+            _ => BootstrapWith::All,
+        },
+        rejoins: site.manifest.rejoins,
         expects_data: false,
         patience: Duration::from_micros(3 * site.manifest.settings.tick),
     };
