@@ -41,6 +41,9 @@
 //! 14. Compressed values that have a checksum of their contents, and those compressed with LZ4.
 //!     Invalid permissions from etcd grant nothing. For migrations: a new copy that is staged
 //!     beside the old one.
+//! 15. Gaps in the revisions after a recovery: their record, the leader's time in its first entry,
+//!     and the entry that passes a gap. For migrations: the source's gaps, and a takeover that
+//!     leaves one.
 //!
 //! # How to add a feature
 //!
@@ -90,7 +93,7 @@ pub const PREVIOUS_RELEASE: Version = Version(14);
 
 /// The versions that this release uses on connections. It opens the data of all lower ones too.
 pub const SUPPORTED_VERSIONS: VersionRange =
-    VersionRange { lowest: PREVIOUS_RELEASE, highest: Version(14) };
+    VersionRange { lowest: PREVIOUS_RELEASE, highest: Version(15) };
 
 /// A feature that needs a minimum protocol version; see "How to add a feature" in the module's
 /// documentation.
@@ -108,6 +111,8 @@ pub enum Feature {
     ValueChecksums,
     /// A permission with an empty key or range, which only etcd can have stored, grants nothing.
     InvalidPermissions,
+    /// Gaps in the revisions. A recovery begins a new cluster, which has this feature from its start.
+    RevisionGaps,
 }
 
 impl Feature {
@@ -120,6 +125,7 @@ impl Feature {
             Self::Histories => Version(12),
             Self::ValueChecksums => Version(14),
             Self::InvalidPermissions => Version(14),
+            Self::RevisionGaps => Version(15),
         }
     }
 }

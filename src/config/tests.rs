@@ -681,8 +681,11 @@ fn help_and_version_take_precedence() {
         let Ok(LoadedCommand::Version(text)) = load(arguments, &[]) else { panic!("{arguments}") };
         let lines: Vec<_> = text.lines().collect();
         let ours = format!("urd Version: {}", env!("CARGO_PKG_VERSION"));
-        let understood = "Cluster: versions 2 to 14";
-        assert_eq!(lines, ["etcd Version: 3.7.1", ours.as_str(), understood, "Peers: version 14"]);
+        let understood = "Cluster: versions 2 to 15";
+        assert_eq!(
+            lines,
+            ["etcd Version: 3.7.1", ours.as_str(), understood, "Peers: versions 14 to 15"]
+        );
     }
     config("--version=false");
     // As in Go, an error before them takes precedence.

@@ -195,6 +195,7 @@ impl<W: World> Member<W> {
     ) -> Result<Self, MemberFailure> {
         // From now on a full disk is not fatal: a log write waits for space, and is retried.
         driver.log().let_writes_wait_for_space();
+        driver.read_clock_for_gap(|| world.unix_nanoseconds());
         match world.supersession() {
             Some(_) => driver.halt(),
             None => driver.campaign_if_alone()?,

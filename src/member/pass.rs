@@ -60,6 +60,7 @@ impl<W: World> Member<W> {
         if self.world.supersession().is_some() {
             self.driver.halt();
         }
+        self.driver.read_clock_for_gap(|| self.world.unix_nanoseconds());
         self.step_peers(&mut results, &mut next_pass)?;
         self.driver.request_startup_index();
         self.reads.request_index(&self.world, &self.settings, &mut self.driver);

@@ -18,6 +18,7 @@ use urd_base::ids::{LeaseId, Revision};
 use urd_proto::etcdserverpb as pb;
 use urd_rpc::method::Method;
 use urd_store::auth::ROOT;
+use urd_store::gaps::Gaps;
 use urd_store::lease::Lease;
 use urd_store::migration::{MigratedCompaction, Phase, Settled, Step};
 use urd_store::{Checked, View};
@@ -76,7 +77,9 @@ impl<M: MigratingMember> Replicator<M> {
             let etcd_revision = self.source_revision().await?;
             let copied_revision = Revision(self.progress_while_following()?.revision);
             self.check_and_record_source_history().await?;
-            self.copy_compactions(copied_revision).await?;
+            let gaps = self.source_gaps().await?;
+            self.copy_compactions(copied_revision, &gaps).await?;
+            self.copy_gaps(&gaps, etcd_revision).await?;
             let are_leases_equal = self.update_leases(is_last_comparison).await?;
             self.update_users(is_last_comparison).await?;
             uncopied_samples.push_back((etcd_revision, comparison_time));
@@ -107,7 +110,11 @@ impl<M: MigratingMember> Replicator<M> {
     }
 
     /// Compacts this cluster at etcd's compacted revision, unless that is after `copied_revision`.
-    async fn copy_compactions(&self, copied_revision: Revision) -> Result<(), Interruption> {
+    async fn copy_compactions(
+        &self,
+        copied_revision: Revision,
+        gaps: &Gaps,
+    ) -> Result<(), Interruption> {
         let compacted_here = self.member.view().compacted();
         // Binary search for etcd's compacted revision: `unreadable` is compacted, `readable` and
         // all later revisions are not.
@@ -123,7 +130,8 @@ impl<M: MigratingMember> Replicator<M> {
         }
         while unreadable.next() < readable {
             let middle = Revision(unreadable.0 + (readable.0 - unreadable.0) / 2);
-            if self.is_readable(middle).await? {
+            // A lost revision is never readable, but it is compacted only together with its gap.
+            if self.is_readable(gaps.losing(middle).map_or(middle, |gap| gap.after)).await? {
                 readable = middle;
             } else {
                 unreadable = middle;

@@ -120,7 +120,7 @@ struct Sample {
 /// The first key that each of the last revisions has changed. A deleted key is also sampled before
 /// its deletion, because a source that never had it lacks it too.
 fn last_changes(view: &View, revision: Revision) -> Checked<BTreeMap<Revision, Vec<Sample>>> {
-    let first = Revision(revision.0 + 1 - COMPARED_REVISIONS).max(view.compacted());
+    let first = view.gaps().count_back(revision, COMPARED_REVISIONS - 1).max(view.compacted());
     let mut samples = BTreeMap::<Revision, Vec<Sample>>::new();
     for_each_change(view, first..revision.next(), usize::MAX, |change| {
         let revision = change.revision();

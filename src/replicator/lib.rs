@@ -23,6 +23,7 @@ mod compare;
 mod continuity;
 mod copy;
 mod entries;
+mod gaps;
 mod history;
 mod hold;
 mod host;

@@ -20,7 +20,10 @@ impl<M: MigratingMember> Replicator<M> {
     pub(crate) async fn check_readable(&self, revision: Revision) -> Result<(), Interruption> {
         match self.is_readable(revision).await {
             Ok(true) => Ok(()),
-            Ok(false) => Err(Interruption::Compacted),
+            Ok(false) => Err(match self.source_gaps().await?.losing(revision) {
+                Some(gap) => Interruption::Lost { found: gap.after, copied: revision },
+                None => Interruption::Compacted,
+            }),
             // etcd is before a revision that was copied from it, so it has lost data.
             Err(status) if is_future(&status) => {
                 let etcd_revision = self.source_revision().await?;

@@ -1,7 +1,8 @@
 //! Copies every change as it happens: a watch of all keys from the next revision on.
 //!
 //! A watch reports the changes of a revision in the order of their sub-revisions, so counting gives
-//! those. Every revision has a change. So a revision that the watch skips was compacted.
+//! those. Every revision has a change. So a revision that the watch skips was compacted,
+//! unless it lies in one of the source's [gaps](super::gaps).
 //!
 //! A watch that lags reads changes from etcd's database, where a compaction may have removed a part
 //! of a revision. So after such a read the leader checks that etcd can still read the revision
@@ -19,6 +20,7 @@ use urd_proto::mvccpb::Event;
 use urd_proto::mvccpb::event::EventType;
 use urd_rpc::method::Method;
 use urd_rpc::status::Status;
+use urd_store::gaps::Gaps;
 use urd_store::migration::{Change, Changes, MigratedLease, Step};
 
 use super::entries::{ChangeEntries, lease_steps};
@@ -79,6 +81,9 @@ impl<M: MigratingMember> Replicator<M> {
         watch: OpenWatch<impl WatchResponses>,
     ) -> UntilInterrupted {
         let OpenWatch { responses, mut collector } = watch;
+        // A recovery restarts the source, which ends this watch.
+        collector.gaps = self.source_gaps().await?;
+        self.copy_gaps(&collector.gaps, Revision(0)).await?;
         let mut responses = responses.fuse();
         let mut unread = VecDeque::new();
         let mut proposals = self.proposals();
@@ -176,6 +181,7 @@ struct ChangeCollector {
     proposed_revision: Revision,
     last_received_revision: Revision,
     last_sub: u32,
+    gaps: Gaps,
     /// Whether etcd's last watch response was a fragment, so that the next one may continue its
     /// revision.
     awaits_fragment: bool,
@@ -199,6 +205,7 @@ impl ChangeCollector {
             proposed_revision: copied_revision,
             last_received_revision: copied_revision,
             last_sub: 0,
+            gaps: Gaps::default(),
             awaits_fragment: false,
             source_revision: copied_revision,
             revisions_in_response: 0,
@@ -238,8 +245,10 @@ impl ChangeCollector {
         let Some(kv) = event.kv else { return Ok(()) };
         if Revision(kv.mod_revision) == self.last_received_revision {
             self.last_sub += 1;
-        } else if Revision(kv.mod_revision) == self.last_received_revision.next() {
-            self.last_received_revision = self.last_received_revision.next();
+        } else if Revision(kv.mod_revision)
+            == self.gaps.skip_forward(self.last_received_revision).next()
+        {
+            self.last_received_revision = Revision(kv.mod_revision);
             self.last_sub = 0;
             self.revisions_in_response += 1;
         } else {
@@ -347,6 +356,14 @@ mod tests {
         let reading = poll_once(read_ahead::<()>(&mut responses, &mut unread));
         assert!(futures_lite::future::block_on(reading).is_none());
         assert_eq!(unread.len(), expected);
+    }
+
+    #[test]
+    fn a_gap_of_the_source_is_no_compaction() {
+        let mut collector = ChangeCollector::new(Revision(4), 1 << 20);
+        collector.gaps = Gaps::decode([0_u64, 5, 50].map(u64::to_le_bytes).as_flattened()).unwrap();
+        collector.add_response(response(51, &[5, 51, 51])).unwrap();
+        assert_eq!(places(&mut collector), [(5, 0), (51, 0), (51, 1)]);
     }
 
     #[test]

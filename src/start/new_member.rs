@@ -18,7 +18,7 @@ use std::path::{Path, PathBuf};
 use futures_lite::future::block_on;
 use raft::eraftpb::{Entry, HardState};
 use urd_base::files::parent;
-use urd_base::ids::{Index, Revision};
+use urd_base::ids::Index;
 use urd_base::limits;
 use urd_base::random;
 use urd_config::{MEMBER, engine_dir, log_dir, snap_dir, state_dir};
@@ -26,6 +26,7 @@ use urd_engine::Engine;
 use urd_member::admission::DirectoryIdentity;
 use urd_member::raft::entry;
 use urd_store::Store;
+use urd_store::members::Member;
 use urd_wal::disk::plain::PlainDisk;
 
 pub use self::error::NewMemberError;
@@ -147,30 +148,34 @@ impl NewMember {
     }
 
     /// Completes the data directory and moves it into place. The members in `store` are replaced by
-    /// those of the new cluster.
+    /// those of the new cluster, which skips the revisions that it may have lost.
     ///
     /// # Errors
     /// For example, the disk is full.
-    pub fn finish(self, store: Store) -> Result<(), NewMemberError> {
-        self.finish_skipping_to(None, store)
+    pub fn finish(self, mut store: Store) -> Result<(), NewMemberError> {
+        store.begin_cluster(&self.initial_members())?;
+        self.finish_restored(store)
     }
 
-    /// Like [`NewMember::finish`], for a cluster that will continue at `revision` or above.
-    pub(crate) fn finish_skipping_to(
-        self,
-        revision: Option<Revision>,
-        mut store: Store,
-    ) -> Result<(), NewMemberError> {
-        let members = &self.target.identity.initial_members;
-        store
-            .begin_cluster(&members.iter().map(bootstrap::to_member_message).collect::<Vec<_>>())?;
+    /// Like [`NewMember::finish`], for data that have lost nothing, or whose revision is raised
+    /// already.
+    ///
+    /// # Errors
+    /// For example, the disk is full.
+    pub fn finish_without_gap(self, mut store: Store) -> Result<(), NewMemberError> {
+        store.begin_cluster_without_gap(&self.initial_members())?;
+        self.finish_restored(store)
+    }
+
+    fn initial_members(&self) -> Vec<Member> {
+        self.target.identity.initial_members.iter().map(bootstrap::to_member_message).collect()
+    }
+
+    fn finish_restored(self, store: Store) -> Result<(), NewMemberError> {
         // Mark the data as restored, so that the members bootstrap a new cluster at their first
         // start.
         let directory_id = disk_file::random_directory_id(&self.state_dir())?;
-        let mut record = DirectoryIdentity::of_restored(directory_id, &store)?;
-        if let Some(revision) = revision {
-            record.propose_revision(revision);
-        }
+        let record = DirectoryIdentity::of_restored(directory_id, &store)?;
         disk_file::write(&self.state_dir(), &record)?;
         let hard_state =
             HardState { term: store.term().0, commit: store.applied().0, ..HardState::default() };

@@ -3,17 +3,15 @@
 
 use std::error::Error;
 use std::path::Path;
-use std::time::UNIX_EPOCH;
 
 use futures_lite::future::block_on;
-use urd_base::ids::Index;
+use urd_base::ids::{Index, Revision};
 use urd_config::archive::{Destination, Restore};
 use urd_config::{ClusterState, Config};
 use urd_formats::archive::catalogue::{self, NotArchived, RestorePriority, Series};
 use urd_formats::archive::{ArchiveSource, UtcTime, restore};
 use urd_formats::etcd::bolt::read::Database;
 use urd_formats::etcd::{self, EtcdFileError, history, snapshot};
-use urd_member::admission::bootstrap::revision_after_restore;
 use urd_store::Store;
 use urd_wal::disk::plain::PlainDisk;
 
@@ -97,9 +95,8 @@ pub fn run(config: &Config, start: StartContext<'_>) -> Result<(), RunError> {
             Backup::Snapshot(database) => from_snapshot(&member, &database, &restore.location)?,
         };
         let revision = store.view().revision();
-        let raised = revision_after_restore(revision, UNIX_EPOCH.elapsed().unwrap_or_default());
-        member.finish_skipping_to(Some(raised), store)?;
-        tracing::info!(%revision, %raised, "restored the data");
+        member.finish(store)?;
+        tracing::info!(%revision, "restored the data");
         Ok(())
     };
     stop.run_on_thread(work)?
@@ -215,7 +212,7 @@ fn from_archive(
         }
         error => restore_error(error),
     })?;
-    refuse_repetition(source, wanted, restored.moment.index)?;
+    refuse_repetition(source, wanted, restored.moment.index, restored.moment.revision)?;
     tracing::info!(time = %restored.moment.time, "read the archive");
     Ok(restored.store)
 }
@@ -226,16 +223,22 @@ fn refuse_repetition(
     source: &ArchiveSource,
     wanted: &Restore,
     index: Index,
+    revision: Revision,
 ) -> Result<(), RunError> {
     if wanted.target == catalogue::RestoreTarget::Newest {
         return Ok(());
     }
-    let parent = restore::plan(source, wanted.target).map_err(restore_error)?.base.series.timeline;
+    let planned = restore::plan(source, wanted.target).map_err(restore_error)?.base.series;
     let is_earlier_restore = |series: &&Series| {
-        series.newest().restore_priority == RestorePriority::Used
-            && series
-                .descent()
-                .is_some_and(|it| it.parent == Some(parent) && it.branch_index == index)
+        let Some(descent) = series.descent() else { return false };
+        let branches_here =
+            descent.parent == Some(planned.timeline) && descent.branch_index == index;
+        // A restored cluster keeps its revision until its first write, so its own series may be the
+        // one that has the target.
+        let begins_here = series.id() == planned
+            && descent.parent.is_some()
+            && series.files().first().is_some_and(|oldest| oldest.end.revision == revision);
+        series.newest().restore_priority == RestorePriority::Used && (branches_here || begins_here)
     };
     require_consent(
         source.catalogue().series().into_iter().rfind(is_earlier_restore),

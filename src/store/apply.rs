@@ -23,7 +23,6 @@ use super::encoding::header;
 use super::failure::RequestFailure;
 use super::lease::{self, Lease, LeaseChange};
 use super::look_ups::LookUps;
-use super::meta::StoreMeta;
 use super::migration::{self, Migrator};
 use super::mvcc::{KeyWriter, Scratch, check_put};
 use super::outcome::CommandResponse;
@@ -128,6 +127,7 @@ impl Applier<'_> {
             Command::LeaseExpiry(request) => self.expire_leases(request, progress, work),
             Command::Migration(request) => {
                 ready!(self.migrator().apply(request, &mut progress.unwritten_changes, work))?;
+                self.state.drop_compacted_gaps(self.engine)?;
                 Poll::Ready(Ok(CommandResponse::Migration))
             }
             Command::V2(request) => {
@@ -151,8 +151,7 @@ impl Applier<'_> {
         let header = header(self.state.meta.revision);
         match command {
             Command::Compaction(request) => {
-                self.compactions.compact(&mut self.state.meta, Revision(request.revision))?;
-                Ok(CommandResponse::Compaction(CompactionResponse { header }))
+                self.compact(Revision(request.revision)).map(CommandResponse::Compaction)
             }
             &Command::LeaseGrant(LeaseGrantRequest { id, ttl }) => {
                 self.grant_lease(LeaseId(id), ttl)?;
@@ -197,6 +196,18 @@ impl Applier<'_> {
         }
     }
 
+    /// A lost revision stands for the end of its gap, so that a watch can start at the compacted
+    /// revision.
+    fn compact(&mut self, requested: Revision) -> Result<CompactionResponse, RequestFailure> {
+        let revision = self.state.gaps.losing(requested).map_or(requested, |gap| gap.end);
+        if revision > self.state.meta.revision && revision != requested {
+            self.state.pass_gap();
+        }
+        self.compactions.compact(&mut self.state.meta, revision)?;
+        self.state.drop_compacted_gaps(self.engine)?;
+        Ok(CompactionResponse { header: header(self.state.meta.revision) })
+    }
+
     fn migrator(&mut self) -> Migrator<'_> {
         Migrator {
             engine: self.engine,
@@ -218,7 +229,7 @@ impl Applier<'_> {
         work: &mut usize,
     ) -> Poll<Result<CommandResponse, RequestFailure>> {
         let RequestProgress { change_count, response_builder, .. } = progress;
-        let response = ready!(self.write_keys(value_encoding, change_count, |writer, _meta| {
+        let response = ready!(self.write_keys(value_encoding, change_count, |writer, _state| {
             check_put(writer.engine(), request)?;
             Poll::Ready(Ok(response_builder.apply_put(writer, request, work)?))
         }))?;
@@ -235,7 +246,7 @@ impl Applier<'_> {
     ) -> Poll<Result<CommandResponse, RequestFailure>> {
         let RequestProgress { change_count, response_builder, .. } = progress;
         let response =
-            ready!(self.write_keys(ValueEncoding::Plain, change_count, |writer, _meta| {
+            ready!(self.write_keys(ValueEncoding::Plain, change_count, |writer, _state| {
                 response_builder.apply_delete(writer, request, work).map_err(RequestFailure::from)
             }))?;
         Poll::Ready(Ok(std::mem::take(response_builder)
@@ -253,8 +264,8 @@ impl Applier<'_> {
         // etcd has applied its entries without a limit.
         let has_compare_limit = !self.is_from_etcd
             && !old_entries::has_unlimited_compares(self.state.members.version());
-        let response = ready!(self.write_keys(value_encoding, change_count, |writer, meta| {
-            txn.apply(writer, response_builder, meta, has_compare_limit, request, work)
+        let response = ready!(self.write_keys(value_encoding, change_count, |writer, state| {
+            txn.apply(writer, response_builder, state, has_compare_limit, request, work)
         }))?;
         Poll::Ready(Ok(
             std::mem::take(response_builder).into_response(Operation::ResponseTxn(response))
@@ -335,7 +346,7 @@ impl Applier<'_> {
         change_count: &mut u32,
         work: &mut usize,
     ) -> Poll<Result<(), RequestFailure>> {
-        ready!(self.write_keys(ValueEncoding::Plain, change_count, |writer, _meta| {
+        ready!(self.write_keys(ValueEncoding::Plain, change_count, |writer, _state| {
             writer.delete_attached(id, work).map_err(RequestFailure::from)
         }))?;
         spend(work, work::OPERATION_COST);
@@ -350,15 +361,16 @@ impl Applier<'_> {
         &mut self,
         value_encoding: ValueEncoding,
         change_count: &mut u32,
-        request: impl FnOnce(&mut KeyWriter<'_>, &StoreMeta) -> Poll<Result<T, RequestFailure>>,
+        request: impl FnOnce(&mut KeyWriter<'_>, &StoreState) -> Poll<Result<T, RequestFailure>>,
     ) -> Poll<Result<T, RequestFailure>> {
         if value_encoding == ValueEncoding::WithCompressionByte {
             self.state.record_has_compressed(self.engine)?;
         }
         let revision_before = self.state.meta.revision;
         let mut writer = KeyWriter::new(self.engine, self.scratch, revision_before)
+            .skipping(&self.state.gaps)
             .with_progress(value_encoding, *change_count);
-        let result = request(&mut writer, &self.state.meta);
+        let result = request(&mut writer, self.state);
         *change_count = writer.change_count();
         let result = ready!(result);
         // After damage the request may be applied in part, so the checks below do not hold. The

@@ -7,6 +7,7 @@ use urd_base::random::SplitMix64;
 use urd_base::version::{Feature, Version};
 use urd_engine::Checked;
 
+use super::gaps::Gaps;
 use super::keys;
 use super::members::{FIRST_INDEX, FIRST_TERM, Member, remove_member, write_member};
 use super::store::Store;
@@ -31,14 +32,23 @@ impl Store {
         Ok(())
     }
 
+    /// Like [`Store::begin_cluster_without_gap`], for a recovery that may have lost writes: it also
+    /// opens a [gap](super::gaps).
+    pub fn begin_cluster(&mut self, members: &[Member]) -> Checked<()> {
+        self.open_gap()?;
+        self.begin_cluster_without_gap(members)
+    }
+
     /// Replaces all members, and forgets the removed ones, to begin a new cluster with this store.
     /// Readers see the change at once. Sets the cluster version to `BOOTSTRAP_VERSION`, unless
     /// the data may need a higher one. All new members must understand it.
     /// Records that the data [branch off](Store::branch_off) from the
     /// log of the cluster that they came from.
-    pub fn begin_cluster(&mut self, members: &[Member]) -> Checked<()> {
+    pub fn begin_cluster_without_gap(&mut self, members: &[Member]) -> Checked<()> {
         self.engine.remove_range(keys::MEMBERS_BEGIN, keys::MEMBERS_END)?;
-        let version = if self.members().version().has(Feature::ValueChecksums) {
+        let version = if !self.gaps().is_empty() {
+            Feature::RevisionGaps.needs()
+        } else if self.members().version().has(Feature::ValueChecksums) {
             Feature::ValueChecksums.needs()
         } else {
             BOOTSTRAP_VERSION
@@ -86,8 +96,8 @@ impl Store {
 
     /// Removes all members except `member`, for `--force-new-cluster`. The cluster gets a new
     /// timeline and log id, drawn from `seed`, so that its entries cannot be mistaken for the old
-    /// cluster's. No entry records this change, so the caller must write a checkpoint before
-    /// anything else.
+    /// cluster's. It also opens a [gap](super::gaps). No entry records these changes, so the caller
+    /// must write a checkpoint before anything else.
     pub fn force_new_cluster(&mut self, member: &Member, seed: u64) -> Checked<()> {
         for other in self.state.members.to_vec().iter().filter(|other| other.id != member.id) {
             remove_member(&mut self.engine, MemberId(other.id))?;
@@ -96,6 +106,7 @@ impl Store {
         self.engine.remove(&keys::removed_member(MemberId(member.id)))?;
         let member = Member { is_learner: false, urd_auto_promote: false, ..member.clone() };
         write_member(&mut self.engine, &member)?;
+        self.open_gap()?;
         self.branch_off()?;
         let mut random = SplitMix64::new(seed);
         // Keep the origin, if the data has one.
@@ -106,6 +117,24 @@ impl Store {
             timeline: Timeline::from_random(random.draw()),
             assigned_by_upgrade: false,
         })
+    }
+
+    /// A standby gets no gap, because it copies the lost changes again, with their revisions.
+    fn open_gap(&mut self) -> Checked<()> {
+        if self.migration_record().is_some() {
+            return Ok(());
+        }
+        let version = self.members().version().max(Feature::RevisionGaps.needs());
+        self.engine.insert(keys::VERSION_KEY, &[version.0])?;
+        self.state.gaps.opened().replace(&mut self.state.gaps, &mut self.engine)
+    }
+
+    /// Stores and publishes the gaps that a backup names, as far as they agree with the data.
+    pub fn restore_gaps(&mut self, gaps: &Gaps) -> Checked<()> {
+        let gaps = gaps.fitting(&self.engine, &self.state.meta)?;
+        gaps.replace(&mut self.state.gaps, &mut self.engine)?;
+        self.publish();
+        Ok(())
     }
 
     /// Stores and publishes the history that a backup names.
@@ -142,8 +171,8 @@ impl Store {
         self.publish_cluster_records()
     }
 
-    /// Raises the revision of restored data, and compacts all earlier ones. Clients that have seen
-    /// lost revisions then get an error, instead of missing the changes that would reuse them.
+    /// Raises the revision of restored data, and compacts all earlier ones, as a bootstrap decision
+    /// of release 0.5.0 may demand.
     pub fn skip_to_revision(&mut self, revision: Revision) {
         let meta = &mut self.state.meta;
         if revision > meta.revision {

@@ -10,6 +10,7 @@
 //! - v2's keys and events are consistent ([`v2`]).
 //! - No change is later than the newest revision, and the view has the same numbers as the `meta`
 //!   record.
+//! - No change lies in a gap.
 //! - The engine's files are sound, and its index agrees with its history.
 //!
 //! The time is proportional to the data. Tests end with this check, and tools can run it.
@@ -20,6 +21,7 @@ use urd_engine::{ChangeId, Checked};
 
 use super::auth::{self, Auth};
 use super::fault::{StoreFault, none_if_invalid};
+use super::gaps::Gaps;
 use super::keys;
 use super::lease::{self, Lease};
 use super::members::Members;
@@ -81,6 +83,7 @@ pub fn is_valid_record(key: &[u8], value: &[u8]) -> bool {
         keys::SOURCE_KEY => {
             migration::Source::decode(value).is_ok_and(|source| source.history().is_some())
         }
+        keys::GAPS_KEY => Gaps::decode(value).is_some(),
         _ => keys::parse_lease_key(key).is_none() || Lease::decode(value).is_some(),
     }
 }
@@ -105,6 +108,7 @@ impl Check<'_> {
         self.view.snapshot().check()?;
         check_records(self.view)?;
         self.check_meta()?;
+        self.check_gaps()?;
         self.check_versions()?;
         self.check_attachment_count()?;
         self.check_members()?;
@@ -123,6 +127,15 @@ impl Check<'_> {
         let stored = self.view.snapshot().get(keys::META_KEY)?.and_then(StoreMeta::decode);
         if stored.as_ref() != Some(self.view.meta()) {
             self.add_fault(format!("the view has {:?}, its tables {stored:?}", self.view.meta()));
+        }
+        Ok(())
+    }
+
+    fn check_gaps(&mut self) -> Result<(), StoreFault> {
+        let stored = Gaps::read(self.view.snapshot())?;
+        let gaps = self.view.gaps();
+        if stored != *gaps || self.view.fitting_gaps(gaps)?.closed() != gaps.closed() {
+            self.add_fault(format!("{gaps:?} contradict the history, or the stored {stored:?}"));
         }
         Ok(())
     }

@@ -119,11 +119,8 @@ impl HashScan {
         let compacted = view.compacted();
         let revision = match revision {
             Revision(0) => newest,
-            requested if requested > Revision(0) && requested < compacted => {
-                return Err(Rejected::Compacted);
-            }
-            requested if requested > newest => return Err(Rejected::FutureRevision),
-            requested => requested,
+            negative @ Revision(..0) => negative,
+            requested => view.state().revision_to_read(requested)?,
         };
         Ok(Self::up_to(view, revision, compacted))
     }

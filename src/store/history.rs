@@ -13,6 +13,7 @@
 //! can therefore see whether they have known different directories under one member id.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use urd_base::history::{ClusterHistory, DirectoryId, LogId, Timeline};
@@ -41,7 +42,8 @@ pub struct TermNonce {
     pub number: u64,
 }
 
-/// Records directory ids or a term nonce, or begins a timeline.
+/// Records directory ids or a term nonce, begins a timeline, or closes or passes a
+/// [gap](super::gaps).
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Identify {
     /// The store's next [`ClusterHistory`], encoded. Empty if the history stays.
@@ -56,6 +58,12 @@ pub struct Identify {
     directory_ids: BTreeMap<u64, u64>,
     #[prost(message, optional, tag = "4")]
     pub nonce: Option<TermNonce>,
+    /// The leader's Unix time in microseconds, which closes an open gap.
+    #[prost(uint64, optional, tag = "5")]
+    unix_micros: Option<u64>,
+    /// Whether the revision moves to the end of the gap that follows it.
+    #[prost(bool, tag = "6")]
+    pub passes_gap: bool,
 }
 
 impl Identify {
@@ -70,6 +78,22 @@ impl Identify {
     #[must_use]
     pub fn of_nonce(nonce: TermNonce) -> Self {
         Self { nonce: Some(nonce), ..Self::default() }
+    }
+
+    #[must_use]
+    pub fn passing_gap() -> Self {
+        Self { passes_gap: true, ..Self::default() }
+    }
+
+    /// Also closes an open gap, by the Unix time `now`.
+    #[must_use]
+    pub fn with_time(self, now: Duration) -> Self {
+        Self { unix_micros: Some(u64::try_from(now.as_micros()).unwrap_or(u64::MAX)), ..self }
+    }
+
+    #[must_use]
+    pub fn time(&self) -> Option<Duration> {
+        self.unix_micros.map(Duration::from_micros)
     }
 
     /// Also records these directory ids.

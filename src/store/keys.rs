@@ -31,6 +31,7 @@
 //! | `v2 node` | `11`, node's name | [`v2::record`](super::v2) |
 //! | `v2 history` | `12`, index (8) | [`v2::history`](super::v2) |
 //! | `v2 numbers` | `13` | [`v2::meta`](super::v2) |
+//! | `gaps` | `14` | the [gaps](super::gaps) in the revisions; absent if there are none |
 //!
 //! The name of a v2 node is a byte for its space (`1`: clients' keys, `2`: auth), and `00` and a
 //! name for each part of its path. `00` and `01` in a name become `01 01` and `01 02`. So the
@@ -62,6 +63,7 @@ pub(super) const V2_EXPIRING: u8 = 0x10;
 pub(super) const V2_NODE: u8 = 0x11;
 pub(super) const V2_HISTORY: u8 = 0x12;
 const V2_NUMBERS: u8 = 0x13;
+const GAPS: u8 = 0x14;
 
 /// Length of a table byte and a lease id: a whole key of the table `lease`, or the prefix of one in
 /// `attached`.
@@ -92,6 +94,7 @@ pub(super) const LOG_ID_KEY: &[u8] = &[HISTORY, 0];
 const TERM_NONCE_PREFIX: &[u8] = &[HISTORY, 1];
 pub(super) const DISKS_END: &[u8] = &[DISK + 1];
 pub(super) const V2_NUMBERS_KEY: &[u8] = &[V2_NUMBERS];
+pub(super) const GAPS_KEY: &[u8] = &[GAPS];
 
 /// `V2_BEGIN..V2_END` spans all tables of v2.
 pub(super) const V2_BEGIN: &[u8] = &[V2_EXPIRING];
@@ -205,6 +208,7 @@ pub(super) fn is_well_formed(key: &[u8], value: &[u8]) -> bool {
         Some(&DOWNGRADE) => key == DOWNGRADE_KEY,
         Some(&COMPRESSED) => key == HAS_COMPRESSED_KEY,
         Some(&HISTORY) => key == HISTORY_KEY || key == LOG_ID_KEY || parse_nonce_key(key).is_some(),
+        Some(&GAPS) => key == GAPS_KEY,
         Some(&ALARM) => parse_alarm_key(key).is_some(),
         _ => false,
     }

@@ -16,6 +16,7 @@
 //!   compressed.
 //! - `mvcc`: puts and deletions. `txn`, `compare`: transactions. [`lease`]: leases. [`members`],
 //!   `membership`: the members and their changes. `compactions`: the compacted revision.
+//!   [`gaps`]: the revisions that recoveries have skipped.
 //! - `walk`, `scan`, `sorted`, `count`, `range_scan`: ranges. `encoding`: etcd's messages. `draft`:
 //!   responses to writes, whose key-values are read afterwards. `large`: responses encoded in
 //!   parts. [`watch`]: changes since a revision. `hash`: compares members.
@@ -52,6 +53,7 @@ pub mod auth;
 pub mod command;
 pub mod command_rules;
 pub mod fingerprint;
+pub mod gaps;
 pub mod history;
 pub mod lease;
 pub mod load;

@@ -145,6 +145,14 @@ pub(super) fn apply(
         Command::Downgrade(request) => editor.downgrade(request)?,
         _ => unreachable!("invariant: the caller hands over requests about members"),
     }
+    if let Command::Identify(request) = command {
+        if let Some(now) = request.time() {
+            state.close_gap(engine, now)?;
+        }
+        if request.passes_gap {
+            state.pass_gap();
+        }
+    }
     state.reload_members(engine)?;
     Ok(response(state, command))
 }

@@ -12,7 +12,6 @@
 //! All big-endian. `finished` is this member's own progress, not replicated state. The engine knows
 //! it, too.
 
-use urd_base::error::Rejected;
 use urd_base::ids::{Index, Revision, Term};
 use urd_base::limits::NUMBER_MAX;
 
@@ -77,16 +76,6 @@ impl StoreMeta {
             finished_compaction: Revision(i64::from_be_bytes(finished_compaction)),
         };
         meta.has_valid_revisions().then_some(meta)
-    }
-
-    /// The revision that a request for `revision` reads; 0 or less means the newest.
-    pub(super) fn revision_to_read(&self, revision: Revision) -> Result<Revision, Rejected> {
-        match revision {
-            future if future > self.revision => Err(Rejected::FutureRevision),
-            Revision(..=0) => Ok(self.revision),
-            old if old < self.compacted => Err(Rejected::Compacted),
-            readable => Ok(readable),
-        }
     }
 
     pub(super) fn assert_valid(&self) {

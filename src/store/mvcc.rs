@@ -18,6 +18,7 @@ use urd_proto::etcdserverpb::{DeleteRangeRequest, PutRequest};
 
 use super::compressed::ValueEncoding;
 use super::failure::RequestFailure;
+use super::gaps::Gaps;
 use super::keys;
 use super::lease::{self, Lease};
 use super::record::{KeyRecord, LiveKeyValue, VersionRecord};
@@ -43,6 +44,8 @@ pub(super) struct KeyWriter<'a> {
     scratch: &'a mut Scratch,
     /// The newest revision before this request.
     revision_before: Revision,
+    /// The revision of this request's changes.
+    new_revision: Revision,
     change_count: u32,
     value_encoding: ValueEncoding,
 }
@@ -57,6 +60,7 @@ impl<'a> KeyWriter<'a> {
             engine,
             scratch,
             revision_before,
+            new_revision: revision_before.next(),
             change_count: 0,
             value_encoding: ValueEncoding::Plain,
         }
@@ -68,6 +72,12 @@ impl<'a> KeyWriter<'a> {
         Self { value_encoding, change_count, ..self }
     }
 
+    /// Lets the request's changes pass the gap that follows the newest revision, if there is one.
+    #[inline]
+    pub(super) fn skipping(self, gaps: &Gaps) -> Self {
+        Self { new_revision: gaps.skip_forward(self.revision_before).next(), ..self }
+    }
+
     /// The engine, which includes the changes that the request has made so far.
     pub(super) fn engine(&self) -> &Engine {
         self.engine
@@ -75,13 +85,13 @@ impl<'a> KeyWriter<'a> {
 
     /// The store's revision, counting the request's own once it has changed a key.
     pub(super) fn revision(&self) -> Revision {
-        if self.change_count == 0 { self.revision_before } else { self.revision_before.next() }
+        if self.change_count == 0 { self.revision_before } else { self.new_revision }
     }
 
     /// The last change so far, of this request or an earlier one.
     pub(super) fn last_change(&self) -> ChangeId {
         match self.change_count.checked_sub(1) {
-            Some(sub) => ChangeId { revision: self.revision_before.next(), sub },
+            Some(sub) => ChangeId { revision: self.new_revision, sub },
             None => ChangeId::last_of(self.revision_before),
         }
     }
@@ -91,7 +101,7 @@ impl<'a> KeyWriter<'a> {
     }
 
     fn take_next_change_id(&mut self) -> ChangeId {
-        let change = ChangeId { revision: self.revision_before.next(), sub: self.change_count };
+        let change = ChangeId { revision: self.new_revision, sub: self.change_count };
         self.change_count =
             self.change_count.checked_add(1).expect("invariant: fewer keys than u32::MAX");
         change

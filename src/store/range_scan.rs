@@ -121,7 +121,7 @@ impl RangeScan {
 
 #[inline]
 fn new_scan(view: &View, request: &RangeRequest) -> Result<Scan, RequestFailure> {
-    let until = ChangeId::last_of(view.meta().revision_to_read(Revision(request.revision))?);
+    let until = ChangeId::last_of(view.state().revision_to_read(Revision(request.revision))?);
     Scan::new(view, request, until)
 }
 

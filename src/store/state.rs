@@ -1,23 +1,28 @@
 //! The part of the store's data that is kept decoded in memory.
 
 use std::sync::Arc;
+use std::time::Duration;
 
+use urd_base::error::Rejected;
+use urd_base::ids::Revision;
 use urd_engine::{Checked, Engine, EngineReader};
 
 use super::alarm::RaisedAlarms;
 use super::auth::Auth;
 use super::count::RangeCountCache;
 use super::fault::{StoreFault, none_if_invalid};
+use super::gaps::{Gap, Gaps};
 use super::hashed_blocks::CompactedBlocks;
 use super::keys::HAS_COMPRESSED_KEY;
 use super::members::{self, Members};
 use super::meta::StoreMeta;
 use super::migration::{self, Hold, MigrationRecord, Phase};
-use super::v2::V2Meta;
+use super::v2::{self, V2Meta};
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct StoreState {
     pub(super) meta: StoreMeta,
+    pub(super) gaps: Arc<Gaps>,
     pub(super) members: Arc<Members>,
     pub(super) auth: Arc<Auth>,
     pub(super) alarms: RaisedAlarms,
@@ -39,6 +44,7 @@ impl StoreState {
         auth.follow_version(members.version());
         Ok(Self {
             meta,
+            gaps: Arc::new(Gaps::read(reader)?),
             members,
             auth,
             alarms: RaisedAlarms::read(reader)?,
@@ -58,6 +64,53 @@ impl StoreState {
         self.auth.follow_version(members.version());
         self.members = Arc::new(members);
         Ok(())
+    }
+
+    /// The revision that a request for `revision` reads; 0 or less means the newest.
+    #[inline]
+    pub(super) fn revision_to_read(&self, revision: Revision) -> Result<Revision, Rejected> {
+        match revision {
+            Revision(..=0) => Ok(self.meta.revision),
+            requested => self.check_readable(requested).map(|()| requested),
+        }
+    }
+
+    pub(super) fn check_readable(&self, revision: Revision) -> Result<(), Rejected> {
+        if revision < self.meta.compacted || self.gaps.losing(revision).is_some() {
+            Err(Rejected::Compacted)
+        } else if revision > self.meta.revision {
+            Err(Rejected::FutureRevision)
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Closes the open gap, if any, by the Unix time `now` of a leader.
+    pub(super) fn close_gap(&mut self, engine: &mut Engine, now: Duration) -> Checked<()> {
+        if !self.gaps.is_open() {
+            return Ok(());
+        }
+        let after = self.meta.revision;
+        let gap = Gap { after, end: self.gaps.next_end(after, now) };
+        self.gaps.closed_with(gap).replace(&mut self.gaps, engine)?;
+        v2::skip_lost_indexes(engine, &mut self.v2, now)
+    }
+
+    /// A standby's revision follows that of its source.
+    pub(super) fn may_pass_gap(&self) -> bool {
+        self.migration_record.is_none()
+            && self.gaps.skip_forward(self.meta.revision) > self.meta.revision
+    }
+
+    pub(super) fn pass_gap(&mut self) {
+        if self.may_pass_gap() {
+            self.meta.revision = self.gaps.skip_forward(self.meta.revision);
+        }
+    }
+
+    pub(super) fn drop_compacted_gaps(&mut self, engine: &mut Engine) -> Checked<()> {
+        let kept = self.gaps.after_compaction(self.meta.compacted);
+        kept.map_or(Ok(()), |kept| kept.replace(&mut self.gaps, engine))
     }
 
     pub(super) fn record_has_compressed(&mut self, engine: &mut Engine) -> Checked<()> {

@@ -20,6 +20,7 @@ use super::compactions::Compactions;
 use super::entry::EntryProgress;
 use super::failure::separate_damage;
 use super::fault::StoreFault;
+use super::gaps::Gaps;
 use super::keys::{META_KEY, V2_NUMBERS_KEY};
 use super::lease::LeaseChange;
 use super::look_ups::LookUps;
@@ -189,7 +190,7 @@ impl Store {
         let mut applier = self.applier(index, batch);
         for (command, caller) in batch.requests() {
             for single_revision_request in command.split_by_revision() {
-                if applier.state.meta.revision >= until {
+                if applier.state.gaps.skip_forward(applier.state.meta.revision) >= until {
                     break;
                 }
                 // The client got its outcome when the entry was first applied, so only damage
@@ -205,7 +206,7 @@ impl Store {
             }
         }
         self.end_entry(index, term);
-        Ok(self.state.meta.revision >= until)
+        Ok(self.gaps().skip_forward(self.revision()) >= until)
     }
 
     fn begin_entry(&mut self, index: Index, term: Term, batch: &Batch) -> Checked<()> {
@@ -415,6 +416,12 @@ impl Store {
     /// The newest revision, published or not.
     pub fn revision(&self) -> Revision {
         self.state.meta.revision
+    }
+
+    /// The gaps as of the last applied entry, published or not.
+    #[inline]
+    pub fn gaps(&self) -> &Gaps {
+        &self.state.gaps
     }
 
     /// The index of the last applied raft entry; 0 before the first.

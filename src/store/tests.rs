@@ -7,6 +7,7 @@ mod compressed;
 mod consistency_check;
 mod damage;
 mod encodings;
+mod gaps;
 mod generator;
 mod load;
 mod logged_fields;

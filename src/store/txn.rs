@@ -30,8 +30,8 @@ use super::compare::Compares;
 use super::draft::{OPERATION_BYTES, ResponseBuilder, ResponseDraft};
 use super::encoding::header;
 use super::failure::{RequestFailure, separate_damage};
-use super::meta::StoreMeta;
 use super::mvcc::{KeyWriter, check_put};
+use super::state::StoreState;
 use super::validate;
 use super::view::View;
 use super::work::{self, spend};
@@ -108,7 +108,7 @@ struct BranchCheck {
 /// The store's state before a transaction, against which its compares and checks run.
 struct StateBefore<'a> {
     reader: &'a EngineReader,
-    meta: &'a StoreMeta,
+    state: &'a StoreState,
     /// Whether compares fail once they have read `COMPARED_KEYS_MAX` more keys than the store has.
     has_compare_limit: bool,
 }
@@ -119,12 +119,12 @@ impl TxnProgress {
         &mut self,
         writer: &mut KeyWriter<'_>,
         response_builder: &mut ResponseBuilder,
-        meta: &StoreMeta,
+        state: &StoreState,
         has_compare_limit: bool,
         request: &TxnRequest,
         work: &mut usize,
     ) -> Poll<Result<TxnResponse, RequestFailure>> {
-        let state_before = StateBefore { reader: writer.engine(), meta, has_compare_limit };
+        let state_before = StateBefore { reader: writer.engine(), state, has_compare_limit };
         ready!(self.choose_branches(&state_before, request, OUTERMOST_DEPTH, work))?;
         let mut run_operation = |request: &Request, work: &mut usize| {
             Poll::Ready(Ok(match request {
@@ -195,7 +195,7 @@ impl TxnProgress {
         let is_deleted =
             |key: &Bytes| self.open_deletion_start.as_ref().is_some_and(|from| from <= key);
         match operation {
-            Request::RequestRange(range) => check_range(state_before.meta, range)?,
+            Request::RequestRange(range) => check_range(state_before.state, range)?,
             Request::RequestPut(put) => {
                 check_put(state_before.reader, put)?;
                 if (put.ignore_value || put.ignore_lease) && is_deleted(&put.key) {
@@ -256,13 +256,11 @@ impl TxnProgress {
 /// Checks a range within a transaction. Unlike in a plain range, only 0 means the newest revision:
 /// a negative one is rejected if it is below the compacted revision, which is -1 before the first
 /// compaction.
-fn check_range(meta: &StoreMeta, request: &RangeRequest) -> Result<(), Rejected> {
+fn check_range(state: &StoreState, request: &RangeRequest) -> Result<(), Rejected> {
     validate::range(request)?;
     match Revision(request.revision) {
         Revision(0) => Ok(()),
-        future if future > meta.revision => Err(Rejected::FutureRevision),
-        old if old < meta.compacted => Err(Rejected::Compacted),
-        _ => Ok(()),
+        requested => state.check_readable(requested),
     }
 }
 
@@ -300,7 +298,7 @@ impl TxnRead {
         // The limit on the number of compared keys keeps a transaction from blocking all writes. A
         // read blocks none.
         let state_before =
-            StateBefore { reader: view.snapshot(), meta: view.meta(), has_compare_limit: false };
+            StateBefore { reader: view.snapshot(), state: view.state(), has_compare_limit: false };
         ready!(progress.choose_branches(&state_before, request, OUTERMOST_DEPTH, &mut work))?;
         let mut run_operation = |request: &Request, work: &mut usize| {
             let Request::RequestRange(range) = request else {

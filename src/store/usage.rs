@@ -94,11 +94,7 @@ impl UsageScan {
             directories: UsageTally::new(request.clone()),
             sums: QuotaUsage::default(),
         });
-        let (revision, compacted) = (view.revision().0, view.compacted().0.max(0));
-        let history = HistorySize {
-            cut: Revision(revision - (revision - compacted) / 10),
-            ..HistorySize::default()
-        };
+        let history = HistorySize { cut: view.start_of_newest_tenth(), ..HistorySize::default() };
         Self {
             view,
             next_version,

@@ -3,12 +3,13 @@
 use std::sync::Arc;
 
 use urd_base::ids::{Index, Revision, Term};
-use urd_engine::{EngineExport, EngineSnapshot};
+use urd_engine::{Checked, EngineExport, EngineSnapshot};
 use urd_proto::etcdserverpb::{AlarmMember, AlarmType};
 
 use super::auth::state::Auth;
 use super::compactions::Compactions;
 use super::count::RangeCountCache;
+use super::gaps::Gaps;
 use super::hashed_blocks::CompactedBlocks;
 use super::members::Members;
 use super::meta::{Stamp, StoreMeta};
@@ -40,6 +41,10 @@ impl View {
 
     pub fn snapshot(&self) -> &EngineSnapshot {
         &self.0.snapshot
+    }
+
+    pub(super) fn state(&self) -> &StoreState {
+        &self.0.state
     }
 
     pub(super) fn meta(&self) -> &StoreMeta {
@@ -126,6 +131,33 @@ impl View {
 
     pub fn revision(&self) -> Revision {
         self.0.state.meta.revision
+    }
+
+    /// The revision of the last write. It is below [`View::revision`] only if a gap has been passed
+    /// without one.
+    pub fn last_written_revision(&self) -> Revision {
+        self.gaps().count_back(self.revision(), 0)
+    }
+
+    /// The revision from which only the newest tenth of the history is left.
+    pub fn start_of_newest_tenth(&self) -> Revision {
+        let revision = self.revision();
+        let kept = revision.0 - self.compacted().0.max(0) - self.gaps().skipped_until(revision);
+        self.gaps().count_back(revision, kept / 10)
+    }
+
+    pub fn gaps(&self) -> &Gaps {
+        &self.0.state.gaps
+    }
+
+    /// Those of another store's `gaps` that agree with this view's data.
+    pub fn fitting_gaps(&self, gaps: &Gaps) -> Checked<Gaps> {
+        gaps.fitting(self.snapshot(), self.meta())
+    }
+
+    /// Whether the revision is still before a gap that an entry can pass.
+    pub fn may_pass_gap(&self) -> bool {
+        self.0.state.may_pass_gap()
     }
 
     /// The compacted revision: earlier ones cannot be read. -1 before the first compaction, as in

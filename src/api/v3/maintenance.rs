@@ -15,7 +15,7 @@ use urd_proto::etcdserverpb::alarm_request::AlarmAction;
 use urd_proto::etcdserverpb::{
     AlarmMember, AlarmRequest, AlarmResponse, AlarmType, DefragmentRequest, DefragmentResponse,
     DowngradeInfo, HashKvRequest, HashKvResponse, HashRequest, HashResponse, MoveLeaderRequest,
-    MoveLeaderResponse, StatusRequest, StatusResponse,
+    MoveLeaderResponse, ResponseHeader, StatusRequest, StatusResponse,
 };
 use urd_proto::urdpb::{ScrubRequest, ScrubResponse};
 use urd_rpc::encoded::Encoded;
@@ -76,7 +76,8 @@ pub fn status<N: StateAccess>(node: &N, message: &Bytes) -> Result<Encoded, Stat
         errors.push("etcdserver: the member's disk is slow".to_owned());
     }
     Ok(Encoded::new(&StatusResponse {
-        header: Some(node.header(&published)),
+        // Until the first write after a recovery, operators compare this with their backup.
+        header: Some(node.header_at(&published, published.view.last_written_revision())),
         version: ETCD_VERSION.to_owned(),
         db_size: saturating_i64(published.sizes.bytes),
         leader,
@@ -101,6 +102,7 @@ pub fn status<N: StateAccess>(node: &N, message: &Bytes) -> Result<Encoded, Stat
         urd_reports_v2_data: true,
         // A damaged member must still report its status, and cannot rule out such data.
         urd_has_v2_data: published.view.v2_has_data().unwrap_or(true),
+        urd_gaps: published.view.gaps().encode_if_any().into(),
     }))
 }
 
@@ -217,8 +219,14 @@ async fn hash_kv<N: MaintenanceAccess>(
     reply: &dyn Reply,
 ) -> Result<Encoded, Status> {
     let revision = Revision(request.revision);
-    let hash =
+    let mut hash =
         unless_cancelled(reply, hash_history(node, &reply.scheduler_share(), revision)).await?;
+    if revision == Revision(0) {
+        // Report the same revision as `Status`. Both ends of a gap have the same hash.
+        let written = node.published().view.gaps().count_back(Revision(hash.hash_revision), 0);
+        hash.hash_revision = written.0;
+        hash.header = hash.header.map(|header| ResponseHeader { revision: written.0, ..header });
+    }
     Ok(Encoded::new(&hash))
 }
 

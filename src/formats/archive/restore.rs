@@ -40,6 +40,10 @@ pub enum RestoreError {
         "at {0} the cluster was copying data from etcd, and the copy was incomplete: choose a later revision or time"
     )]
     Migrating(UtcTime),
+    #[error(
+        "this timeline was recovered at revision {recovered}, and has skipped revision {lost}: choose the former timeline, or another revision"
+    )]
+    Lost { lost: Revision, recovered: Revision },
 }
 
 pub struct Restored<D: Disk> {
@@ -142,6 +146,11 @@ pub async fn replay<D: Disk>(
     let files = plan(archive, target)?;
     let mut restored = Restored::from_base(archive, &files.base, disk).await?;
     restored.apply_logs(archive, &files, target, |_, _| Ok(true)).await?;
+    if let RestoreTarget::Revision(lost) = target
+        && let Some(gap) = restored.store.gaps().losing(lost)
+    {
+        return Err(RestoreError::Lost { lost, recovered: gap.after });
+    }
     restored.store.publish();
     Ok(restored)
 }

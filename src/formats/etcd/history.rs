@@ -5,6 +5,7 @@
 //! | `history` | the encoded [`ClusterHistory`] |
 //! | `index` | the last raft entry in the snapshot, as a [`number`](buckets::number) |
 //! | `revision` | the revision after that entry, as a [`number`](buckets::number) |
+//! | `gaps` | the encoded [`Gaps`], if there are any |
 //!
 //! etcd keeps a bucket that it does not know. So the snapshots of an etcd that was restored from
 //! Urd's have it too, and it still names the place at which the data left the timeline. etcd's own
@@ -13,12 +14,14 @@
 use urd_base::history::{ClusterHistory, Timeline};
 use urd_base::ids::{Index, Revision};
 use urd_base::limits::NUMBER_MAX;
+use urd_store::gaps::Gaps;
 use urd_store::{Store, View};
 
 use super::EtcdFileError;
 use super::bolt::read::Database;
 use super::buckets::{self, URD_HISTORY, refused};
 
+const GAPS: &[u8] = b"gaps";
 const HISTORY: &[u8] = b"history";
 const INDEX: &[u8] = b"index";
 const REVISION: &[u8] = b"revision";
@@ -50,9 +53,14 @@ impl Taken {
 }
 
 /// Gives a store that was built from `database` a pending timeline, which branches off where the
-/// snapshot was taken. Does nothing if the snapshot records no history.
+/// snapshot was taken, and the snapshot's gaps. Does nothing if the snapshot records no history.
 pub fn restore(database: &Database, store: &mut Store) -> Result<(), EtcdFileError> {
     let Some(Taken { history, index, revision }) = Taken::read(database)? else { return Ok(()) };
+    if let Some(gaps) = database.get(URD_HISTORY, GAPS)? {
+        let gaps =
+            Gaps::decode(gaps).ok_or_else(|| refused(URD_HISTORY, GAPS, "not a list of gaps"));
+        store.restore_gaps(&gaps?)?;
+    }
     let history = match history.timeline {
         // The data are those of a restore that has never started, so they have their branch
         // already.
@@ -64,9 +72,13 @@ pub fn restore(database: &Database, store: &mut Store) -> Result<(), EtcdFileErr
 
 /// The contents of the bucket. `None` if `view` has no history.
 pub(super) fn entries(view: &View) -> Option<Vec<(Vec<u8>, Vec<u8>)>> {
-    Some(vec![
+    let mut entries = vec![
         (HISTORY.to_vec(), view.members().history()?.encode()),
         (INDEX.to_vec(), view.applied().0.to_be_bytes().to_vec()),
         (REVISION.to_vec(), view.revision().0.to_be_bytes().to_vec()),
-    ])
+    ];
+    if !view.gaps().closed().is_empty() {
+        entries.push((GAPS.to_vec(), view.gaps().encode()));
+    }
+    Some(entries)
 }

@@ -195,6 +195,17 @@ pub fn position(database: &Database) -> Result<LoadPosition, EtcdFileError> {
     })
 }
 
+/// Whether `etcdutl snapshot restore --bump-revision` has made this database, and no etcd has
+/// carried out its compaction yet.
+pub fn is_bumped(database: &Database) -> Result<bool, EtcdFileError> {
+    let Some(bucket) = database.bucket(buckets::KEY.as_bytes())? else { return Ok(false) };
+    let ends_with_placeholder = bucket.last()?.is_some_and(|(_, value)| value.is_empty());
+    let scheduled = compaction_revision(database, meta::SCHEDULED_COMPACTION)?;
+    Ok(ends_with_placeholder
+        && scheduled == Some(newest_revision(database)?)
+        && scheduled > compaction_revision(database, meta::FINISHED_COMPACTION)?)
+}
+
 /// The revision of the compaction that the bucket `meta` has under `key`, if any.
 pub(super) fn compaction_revision(
     database: &Database,

@@ -45,6 +45,7 @@ pub(super) struct Details {
     pub(super) holds_leases: bool,
     pub(super) revision: Revision,
     pub(super) compacted: Revision,
+    pub(super) start_of_newest_tenth: Revision,
     pub(super) live_keys: u64,
     pub(super) old_versions: u64,
     /// `None` if it was not measured.

@@ -44,6 +44,7 @@ pub(crate) fn diagnose<N: MaintenanceAccess>(
         holds_leases: view.lease_hold().is_some(),
         revision: view.revision(),
         compacted: view.compacted(),
+        start_of_newest_tenth: view.start_of_newest_tenth(),
         live_keys: view.live_keys(),
         old_versions: view.snapshot().kept_changes().saturating_sub(view.live_keys()),
         space,

@@ -308,7 +308,7 @@ fn advise_compaction(facts: &Facts, finding: Finding) -> Finding {
         _ if alarm(facts, AlarmType::Nospace).is_some() => details.revision,
         Some(history) if is_worth_freeing(facts, history.bytes_before_cut) => history.cut,
         Some(history) if is_worth_freeing(facts, history.bytes) => details.revision,
-        _ => Revision(details.revision.0 - (details.revision.0 - details.compacted.0) / 10),
+        _ => details.start_of_newest_tenth,
     };
     let is_helpful = is_history_large(facts).or(has_many_old_versions(facts).then_some(true));
     if revision <= details.compacted || details.old_versions == 0 || is_helpful == Some(false) {

@@ -5,7 +5,7 @@ use std::any::Any;
 use bytes::Bytes;
 use prost::Message;
 use serde::Serialize;
-use urd_proto::etcdserverpb::StatusResponse;
+use urd_proto::etcdserverpb::{StatusResponse, WatchResponse};
 use urd_proto::schema::{METHODS, MethodType};
 
 use super::reader;
@@ -62,6 +62,10 @@ pub(super) fn write_response<M: Message + Default + Serialize + Any>(
         status.urd_is_standby = false;
         status.urd_reports_v2_data = false;
         status.urd_has_v2_data = false;
+        status.urd_gaps.clear();
+    }
+    if let Some(watch) = (&mut message as &mut dyn Any).downcast_mut::<WatchResponse>() {
+        watch.urd_gaps.clear();
     }
     serde_json::to_writer(json, &message)
         .map_err(|error| Status::new(Code::Internal, format!("cannot write the response: {error}")))

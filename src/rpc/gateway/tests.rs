@@ -194,6 +194,7 @@ fn responses_have_the_same_bytes_as_in_etcd() {
         urd_is_standby: true,
         urd_reports_v2_data: true,
         urd_has_v2_data: true,
+        urd_gaps: vec![0; 8].into(),
         ..Default::default()
     };
     let response =

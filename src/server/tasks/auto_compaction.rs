@@ -17,6 +17,7 @@ use urd_proto::etcdserverpb::CompactionRequest;
 use urd_runtime as runtime;
 use urd_shard::ServerShard;
 use urd_store::command::CommandKind;
+use urd_store::gaps::Gaps;
 
 use crate::tasks::response_log::log_response;
 
@@ -31,7 +32,7 @@ pub async fn run(shard: Rc<ServerShard>, mode: AutoCompaction) {
     loop {
         runtime::sleep(schedule.interval).await;
         let published = shard.published();
-        let due_revision = schedule.sample(published.view.revision());
+        let due_revision = schedule.sample(published.view.revision(), published.view.gaps());
         let leads = published.leader == Some(shard.host().shared.identity.member);
         if let Some(revision) = due_revision
             && revision > published.view.compacted()
@@ -80,9 +81,10 @@ impl CompactionSchedule {
 
     /// The revision to compact to, if a compaction is due. Call it once per `self.interval` with
     /// the store's current revision.
-    fn sample(&mut self, newest: Revision) -> Option<Revision> {
+    fn sample(&mut self, newest: Revision, gaps: &Gaps) -> Option<Revision> {
         if let Some(retained_revisions) = self.retained_revisions {
-            return Some(Revision(newest.0 - retained_revisions)).filter(|revision| revision.0 > 0);
+            return Some(gaps.count_back(newest, retained_revisions))
+                .filter(|revision| revision.0 > 0);
         }
         // Periodic mode: once the samples span the retention period, the oldest is the revision of
         // one period ago.
@@ -110,7 +112,9 @@ mod tests {
             CompactionSchedule::new(AutoCompaction::Periodic(Duration::from_secs(100))).unwrap();
         assert_eq!(schedule.interval, Duration::from_secs(10));
         let due: Vec<_> = (1..=35)
-            .filter_map(|nth| schedule.sample(Revision(nth)).map(|due| (nth, due.0)))
+            .filter_map(|nth| {
+                schedule.sample(Revision(nth), &Gaps::default()).map(|due| (nth, due.0))
+            })
             .collect();
         // Each time the revision that was the newest one a period ago.
         assert_eq!(due, [(11, 1), (21, 11), (31, 21)]);
@@ -123,7 +127,9 @@ mod tests {
                 .unwrap();
         assert_eq!(schedule.interval, Duration::from_secs(360));
         let due: Vec<_> = (1..=75)
-            .filter_map(|nth| schedule.sample(Revision(nth)).map(|due| (nth, due.0)))
+            .filter_map(|nth| {
+                schedule.sample(Revision(nth), &Gaps::default()).map(|due| (nth, due.0))
+            })
             .collect();
         assert_eq!(due, [(51, 1), (61, 11), (71, 21)]);
     }
@@ -132,8 +138,8 @@ mod tests {
     fn a_number_of_revisions_is_kept() {
         let mut schedule = CompactionSchedule::new(AutoCompaction::Revision(100)).unwrap();
         assert_eq!(schedule.interval, Duration::from_secs(300));
-        assert_eq!(schedule.sample(Revision(100)), None);
-        assert_eq!(schedule.sample(Revision(150)), Some(Revision(50)));
+        assert_eq!(schedule.sample(Revision(100), &Gaps::default()), None);
+        assert_eq!(schedule.sample(Revision(150), &Gaps::default()), Some(Revision(50)));
         assert!(CompactionSchedule::new(AutoCompaction::Off).is_none());
     }
 }

@@ -103,7 +103,7 @@ pub enum DataDirError {
         "the end of the log is lost: {lost}. A file of the log was removed, overwritten or replaced by an older copy, and \
          acknowledged writes are missing. Put the file back. Otherwise move the member's directories away, and restore a backup, \
          or remove the member from its cluster and add it again. To start the last member of a cluster without these writes, \
-         remove {}",
+         use --force-new-cluster once, so that it skips their revisions, after you remove {}",
         record.display()
     )]
     LostLogEnd { record: PathBuf, lost: urd_wal::LostEnd },

@@ -308,7 +308,9 @@ impl<'a> LockedEtcdData<'a> {
         history::restore(&source.database, &mut store)
             .map_err(|error| ImportError::database(&source.path, error))?;
         tracing::info!(revision = store.revision().0, "converted a backup that etcd has restored");
-        Ok(new_member.finish(store)?)
+        let is_bumped = restore::is_bumped(&source.database)
+            .map_err(|error| ImportError::database(&source.path, error))?;
+        Ok(if is_bumped { new_member.finish_without_gap(store) } else { new_member.finish(store) }?)
     }
 
     /// Builds a store from the whole database of etcd. Fails before it fills the disk, and after a

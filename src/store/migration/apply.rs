@@ -16,12 +16,13 @@ use urd_engine::{Checked, Engine};
 use super::staging::{accept_changes, drop_staged_parts};
 use super::{
     Begin, Change, Clear, End, Finish, Hold, Leases, MigratedCompaction, MigrationRecord,
-    MigrationRequest, Phase, Release, SetPhase, Source, SourceSnapshot, StandbyFailover, Step,
-    Succession, UnwrittenChanges, checked_revision, next_copy,
+    MigrationRequest, Phase, Release, SetPhase, Source, SourceGaps, SourceSnapshot,
+    StandbyFailover, Step, Succession, UnwrittenChanges, checked_revision, next_copy,
 };
 use crate::auth;
 use crate::compactions::Compactions;
 use crate::failure::{RequestFailure, separate_damage};
+use crate::gaps::{Gap, Gaps};
 use crate::history::Identify;
 use crate::keys::{self, LEASE_HOLD_KEY, MIGRATION_KEY, SOURCE_KEY};
 use crate::lease::{self, Lease, LeaseChange};
@@ -85,8 +86,7 @@ impl Migrator<'_> {
             Step::Begin(_) | Step::Release(_) => {}
             Step::Snapshot(request) => self.begin_snapshot(&mut migration, *request)?,
             Step::Changes(request) => {
-                let changes =
-                    accept_changes(self.engine, &mut self.state.meta, &mut migration, request)?;
+                let changes = accept_changes(self.engine, self.state, &mut migration, request)?;
                 *unwritten = changes.into_iter();
                 if migration.phase() != Phase::Copying {
                     next_copy::discard(self.engine, &mut migration)?;
@@ -119,6 +119,7 @@ impl Migrator<'_> {
             }
             Step::Settled(_) => return Err(Rejected::MigrationMismatch.into()),
             Step::Source(request) => record_source(self.engine, request)?,
+            Step::Gaps(request) => self.copy_gaps(&mut migration, request)?,
             Step::SwitchOwner(_) if migration.switch_owner != 0 => {}
             Step::SwitchOwner(owner) => migration.switch_owner = *owner,
             Step::Diverged(divergence) => migration.divergence = *divergence,
@@ -252,8 +253,7 @@ impl Migrator<'_> {
     }
 
     /// Ends a migration whose source is lost, maybe with changes that were never copied. Raises the
-    /// revision, and compacts all earlier ones, so that each watch fails and no client keeps a lost
-    /// change in its cache.
+    /// revision with a gap or a compaction, so that no client keeps a lost change in its cache.
     fn fail_over(
         &mut self,
         migration: &mut MigrationRecord,
@@ -267,12 +267,39 @@ impl Migrator<'_> {
         let raised_revision =
             checked_revision(request.raised).filter(|it| *it > self.state.meta.revision);
         let raised_revision = raised_revision.ok_or(Rejected::MigrationMismatch)?;
+        let gap = Gap { after: self.state.meta.revision, end: raised_revision };
         self.state.meta.revision = raised_revision;
         // The last part of a staged revision will never arrive.
         drop_staged_parts(self.engine, migration)?;
         next_copy::discard(self.engine, migration)?;
         self.remove_progress()?;
+        if request.leaves_gap {
+            return Ok(self
+                .state
+                .gaps
+                .closed_with(gap)
+                .replace(&mut self.state.gaps, self.engine)?);
+        }
+        Gaps::default().replace(&mut self.state.gaps, self.engine)?;
         Ok(self.compact_and_cut_off_watchers(raised_revision)?)
+    }
+
+    fn copy_gaps(
+        &mut self,
+        migration: &mut MigrationRecord,
+        request: &SourceGaps,
+    ) -> Result<(), RequestFailure> {
+        let gaps = Gaps::decode(&request.encoded).filter(|_| migration.phase() != Phase::Copying);
+        let gaps = gaps.ok_or(Rejected::MigrationMismatch)?;
+        let gaps = gaps.fitting(self.engine, &self.state.meta)?;
+        for gap in gaps.closed() {
+            if gap.after.0 == migration.revision && gap.end.0 <= request.source_revision {
+                migration.revision = gap.end.0;
+                migration.source_revision = migration.source_revision.max(gap.end.0);
+                self.state.meta.revision = self.state.meta.revision.max(gap.end);
+            }
+        }
+        Ok(gaps.replace(&mut self.state.gaps, self.engine)?)
     }
 
     fn store_progress(&mut self, migration: MigrationRecord) -> Checked<()> {
@@ -452,6 +479,7 @@ impl Migrator<'_> {
     /// compaction either.
     fn remove_all_keys(&mut self) -> Checked<()> {
         self.engine.clear_keys();
+        Gaps::default().replace(&mut self.state.gaps, self.engine)?;
         self.state.meta.finished_compaction = NOT_COMPACTED;
         self.engine.remove_range(keys::ATTACHED_BEGIN, keys::ATTACHED_END)
     }

@@ -16,6 +16,7 @@
 //! Release: held leases may expire.
 //! Failover -> instead of Finish, if the source is lost: the revision is raised, and no lease is held.
 //! Source: the history of a source that is Urd (`source`).
+//! Gaps: the revisions that recoveries of a source that is Urd have skipped.
 //! Succession -> Finish or Failover, and a new timeline begins.
 //! ```
 //!
@@ -133,7 +134,7 @@ pub struct MigrationRequest {
     /// `None` if this release does not know the step.
     #[prost(
         oneof = "Step",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20"
     )]
     pub step: Option<Step>,
 }
@@ -195,6 +196,19 @@ pub enum Step {
     /// Applies the staged step with this number.
     #[prost(uint32, tag = "19")]
     Install(u32),
+    #[prost(message, tag = "20")]
+    Gaps(SourceGaps),
+}
+
+/// Replaces the [gaps](crate::gaps) by those of the source.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct SourceGaps {
+    #[prost(bytes = "vec", tag = "1")]
+    pub encoded: Vec<u8>,
+    /// The source's newest revision. If the source has passed a gap at which the copy has arrived,
+    /// the copy passes it too.
+    #[prost(int64, tag = "2")]
+    pub source_revision: i64,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -473,9 +487,12 @@ pub struct StandbyFailover {
     /// [`MigrationRecord::revision`].
     #[prost(int64, tag = "1")]
     pub revision: i64,
-    /// The revision to which a failover raises the store. All revisions before it are compacted.
+    /// The revision to which a failover raises the store.
     #[prost(int64, tag = "2")]
     pub raised: i64,
+    /// Whether the revisions up to `raised` become a gap. Otherwise all before it are compacted.
+    #[prost(bool, tag = "3")]
+    pub leaves_gap: bool,
 }
 
 /// The end of a migration together with a new timeline: both happen, or neither. The timeline's

@@ -10,21 +10,22 @@ use urd_engine::{ChangeId, Checked, Engine};
 use super::{Change, Changes, MigrationRecord, checked_revision};
 use crate::failure::RequestFailure;
 use crate::keys;
-use crate::meta::StoreMeta;
+use crate::state::StoreState;
 use crate::value::ValueForm;
 
 /// Validates the changes, records the progress, and returns the changes that are ready to write.
 pub(super) fn accept_changes(
     engine: &mut Engine,
-    meta: &mut StoreMeta,
+    state: &mut StoreState,
     migration: &mut MigrationRecord,
     request: &Changes,
 ) -> Result<Vec<Change>, RequestFailure> {
     // The changes must directly follow the last copied revision. That rejects a request that was
-    // proposed twice, or after a lost one.
-    if request.after != migration.revision
-        || !are_valid_changes(Revision(request.after), &request.changes)
-    {
+    // proposed twice, or after a lost one. The copy may have passed a gap since the proposal.
+    let copied = Revision(migration.revision);
+    let follows = Revision(request.after) == copied
+        || Revision(request.after) == state.gaps.count_back(copied, 0);
+    if !follows || !are_valid_changes(copied, &request.changes) {
         return Err(Rejected::MigrationMismatch.into());
     }
     // A first part begins the revision anew, so drop the parts that an interrupted attempt has
@@ -48,7 +49,7 @@ pub(super) fn accept_changes(
     drop_staged_parts(engine, migration)?;
     if let Some(last) = changes.last() {
         migration.revision = last.revision;
-        meta.revision = meta.revision.max(Revision(last.revision));
+        state.meta.revision = state.meta.revision.max(Revision(last.revision));
     }
     migration.source_revision = request.source_revision.max(migration.revision);
     Ok(changes)
@@ -80,7 +81,7 @@ fn join_staged_parts(
         changes.extend(large_changes.ok_or(Rejected::MigrationMismatch)?);
         changes.sort_by_key(Change::id);
     }
-    if are_valid_changes(Revision(last_part.after), &changes) {
+    if are_valid_changes(Revision(migration.revision), &changes) {
         Ok(changes)
     } else {
         Err(Rejected::MigrationMismatch.into())

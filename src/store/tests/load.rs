@@ -222,7 +222,7 @@ fn a_permission_without_a_key_raises_the_first_cluster_version() {
         };
 
         let mut restored = built().expect("a store");
-        restored.begin_cluster(&[]).unwrap();
+        restored.begin_cluster_without_gap(&[]).unwrap();
         assert_eq!(restored.members().version() >= needed, is_raised, "{key:?}");
 
         let mut taken_over = built().expect("a store");

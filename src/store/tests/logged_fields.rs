@@ -135,13 +135,13 @@ fn a_new_field_in_an_internal_message_needs_a_cluster_version() {
     assert_fields::<command::LeaseCheckpoints>(&[1, 2]);
     assert_fields::<command::LeaseExpiry>(&[1, 2]);
     assert_fields::<history::TermNonce>(&[1, 2, 3]);
-    assert_fields::<history::Identify>(&[1, 2, 3, 4]);
+    assert_fields::<history::Identify>(&[1, 2, 3, 4, 5, 6]);
     assert_fields::<auth::request::Authenticate>(&[1, 2, 3]);
     assert_fields::<auth::request::Envelope>(&[1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12]);
     assert_fields::<v2::request::V2Request>(&[1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13]);
     assert_fields::<v2::request::Expiry>(&[1, 2, 3]);
     assert_fields::<migration::MigrationRequest>(&[
-        1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19,
+        1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20,
     ]);
     assert_fields::<migration::Begin>(&[1]);
     assert_fields::<migration::SourceSnapshot>(&[1, 2]);
@@ -156,7 +156,8 @@ fn a_new_field_in_an_internal_message_needs_a_cluster_version() {
     assert_fields::<migration::SetPhase>(&[1]);
     assert_fields::<migration::Settled>(&[]);
     assert_fields::<migration::Finish>(&[1, 2]);
-    assert_fields::<migration::StandbyFailover>(&[1, 2]);
+    assert_fields::<migration::StandbyFailover>(&[1, 2, 3]);
+    assert_fields::<migration::SourceGaps>(&[1, 2]);
     assert_fields::<migration::Succession>(&[1, 2, 3, 4]);
     assert_fields::<migration::Release>(&[1, 2]);
     assert_fields::<migration::Source>(&[1, 2]);

@@ -195,7 +195,7 @@ fn a_restored_cluster_begins_with_a_version_that_all_who_can_read_its_data_under
         let mut store = three();
         store.engine.insert(VERSION_KEY, &[before]).unwrap();
         store.state.reload_members(&store.engine).unwrap();
-        store.begin_cluster(&[first(1, "a")]).unwrap();
+        store.begin_cluster_without_gap(&[first(1, "a")]).unwrap();
         // Members that adjacent releases have restored must agree on it.
         assert_eq!(store.members().version().0, after);
     }

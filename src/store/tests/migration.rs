@@ -12,11 +12,12 @@ use urd_proto::etcdserverpb::{LeaseGrantRequest, LeaseRevokeRequest, MemberUpdat
 use super::generator::{Generator, text};
 use super::{Feed, assert_sound, bytes, compact, delete, ok, put, range, txn_of};
 use crate::command::{Batch, BatchBuilder, Command, DecodeError};
+use crate::gaps::{Gap, Gaps};
 use crate::history::Identify;
 use crate::migration::{
     Begin, Change, Changes, Clear, Copied, End, Finish, Leases, MigratedCompaction, MigratedLease,
-    MigratedUsers, MigrationRequest, Phase, Release, SetPhase, Settled, Source, SourceSnapshot,
-    StagedStep, StandbyFailover, Step, Succession,
+    MigratedUsers, MigrationRequest, Phase, Release, SetPhase, Settled, Source, SourceGaps,
+    SourceSnapshot, StagedStep, StandbyFailover, Step, Succession,
 };
 use crate::record::LiveKeyValue;
 use crate::{CommandOutcome, View, auth, validate};
@@ -440,7 +441,9 @@ fn a_take_over_branches_from_the_source_or_changes_nothing() {
     }
     ok(copy.apply(&step(Step::Source(Source::new(&source, Index(50))))));
     assert_sound(&copy.view());
-    let lost = |revision| succeed_source(End::Failover(StandbyFailover { revision, raised: 100 }));
+    let lost = |revision| {
+        succeed_source(End::Failover(StandbyFailover { revision, raised: 100, leaves_gap: false }))
+    };
     assert_eq!(copy.apply(&lost(1)), Err(Rejected::MigrationMismatch));
     assert_eq!(copy.view().members().history(), Some(&own));
 
@@ -450,6 +453,38 @@ fn a_take_over_branches_from_the_source_or_changes_nothing() {
     assert_eq!(view.members().history(), Some(&source.branch(Timeline(9), Index(50), Revision(2))));
     assert_eq!(view.members().log(), log, "the raft log goes on");
     assert_eq!(Source::read(view.snapshot()).unwrap(), None);
+    copy.finish();
+}
+
+fn gap(after: i64, end: i64) -> Gap {
+    Gap { after: Revision(after), end: Revision(end) }
+}
+
+#[test]
+fn a_copy_passes_a_gap_only_after_its_source() {
+    let mut copy = standby(&ClusterHistory::new(Origin(1), Timeline(2)));
+    let copy_gap = |gap, source_revision| {
+        step(Step::Gaps(SourceGaps {
+            encoded: Gaps::default().closed_with(gap).encode(),
+            source_revision,
+        }))
+    };
+    ok(copy.apply(&copy_gap(gap(1, 50), 50)));
+    assert!(copy.store.gaps().is_empty(), "the copy has a change in it");
+    ok(copy.apply(&copy_gap(gap(2, 50), 2)));
+    ok(copy.apply(&Command::Identify(Identify::passing_gap())));
+    assert_eq!(copy.store.revision(), Revision(2));
+    ok(copy.apply(&copy_gap(gap(2, 50), 50)));
+    assert_eq!(copy.store.revision(), Revision(50));
+    let next = step(Step::Changes(changes(2, vec![version(51, 0, "b")])));
+    ok(copy.apply(&next));
+    assert_eq!(copy.apply(&next), Err(Rejected::MigrationMismatch));
+
+    let failover = StandbyFailover { revision: 51, raised: 90, leaves_gap: true };
+    ok(copy.apply(&succeed_source(End::Failover(failover))));
+    let view = copy.view();
+    assert_eq!(view.gaps().closed(), [gap(2, 50), gap(51, 90)]);
+    assert_eq!((view.revision(), view.compacted()), (Revision(90), Revision(-1)));
     copy.finish();
 }
 
@@ -615,7 +650,7 @@ fn the_old_copy_stays_until_the_new_one_is_completely_staged() {
 fn staged_steps_do_not_outlast_their_use() {
     for end in [
         Step::Changes(changes(2, vec![version(3, 0, "later")])),
-        Step::Failover(StandbyFailover { revision: 2, raised: 99 }),
+        Step::Failover(StandbyFailover { revision: 2, raised: 99, leaves_gap: false }),
         Step::SetPhase(SetPhase { phase: Phase::Aborted.into() }),
     ] {
         let mut copy = copy_of_old_key();

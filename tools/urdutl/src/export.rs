@@ -65,7 +65,7 @@ pub(crate) fn run(args: &Args, out: &mut impl Write) -> Result<(), Failure> {
         same_member.client_urls.clone_from(&exported.client_urls);
     }
     // Replace the members in the store, in memory only.
-    store.begin_cluster(&new_members)?;
+    store.begin_cluster_without_gap(&new_members)?;
     let owner = Owner { member: new_identity.member_id, cluster: new_identity.cluster_id };
     let view = store.view();
     new_member::write(&view, owner, !args.without_v2, &args.to).map_err(Failure::unusable)?;

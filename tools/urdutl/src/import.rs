@@ -85,7 +85,7 @@ pub(crate) fn run(args: &Args, out: &mut impl Write) -> Result<(), Failure> {
     let mut v2_nodes = 0_u64;
     view.v2_for_each_node(|_| v2_nodes += 1)?;
     drop(view);
-    member.finish(store)?;
+    member.finish_without_gap(store)?;
     let data_dir = args.data_dir.display();
     writeln!(out, "imported revision {revision} with {keys} keys to {data_dir}")?;
     if v2_nodes > 0 {

@@ -68,6 +68,7 @@ pub(crate) fn command_text(request: &Command) -> String {
             format!("v2 expiry cutoff={} nodes_max={}", request.cutoff, request.nodes_max)
         }
         Command::ClusterVersion(request) => format!("cluster version {}", request.version()),
+        Command::Identify(request) if request.passes_gap => "pass gap".to_owned(),
         Command::Identify(request) => {
             let history = request.next_history().map(|history| format!(" {history}"));
             let directory_ids =
@@ -123,6 +124,7 @@ fn migration_text(request: &migration::MigrationRequest) -> String {
             format!("{step} staged={} replaces={}", staged.number, staged.replaces)
         }
         Step::Install(number) => format!("copy install staged={number}"),
+        Step::Gaps(gaps) => format!("copy gaps source_revision={}", gaps.source_revision),
         Step::Settled(_) => "copy settled".to_owned(),
         Step::Finish(request) => format!("copy finish revision={}", request.revision),
         Step::Failover(request) => {

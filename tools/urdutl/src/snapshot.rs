@@ -179,7 +179,7 @@ fn restore_backup(args: &RestoreArgs, out: &mut impl Write) -> Result<(), Failur
     history::restore(&database, &mut store).map_err(to_failure)?;
     let revision = store.view().revision();
     let keys = store.view().live_keys();
-    member.finish(store)?;
+    if args.mark_compacted { member.finish_without_gap(store) } else { member.finish(store) }?;
     bar.finish(written);
     Ok(writeln!(out, "restored revision {revision} with {keys} keys to {data_dir}")?)
 }

@@ -2,13 +2,15 @@
 //! it follows is unreachable.
 //!
 //! Clients may have seen revisions of the source that were not copied. One entry ends the
-//! migration, raises the revision beyond them, and compacts. So each watch and each read at a
-//! former revision fails, and its client reads the keys again.
+//! migration and raises the revision beyond them, which leaves a [gap](urd_store::gaps). With
+//! `--bump-revision` it compacts instead, like etcd's restore.
 
 use std::rc::Rc;
+use std::time::Duration;
 
 use urd_base::ids::{LeaseId, Revision};
 use urd_base::limits::NUMBER_MAX;
+use urd_base::version::Feature;
 use urd_proto::urdpb::{Check, FinishRequest, FinishResponse};
 use urd_rpc::status::{Code, Status, fixed};
 use urd_store::migration::{End, Leases, StandbyFailover, Step};
@@ -28,12 +30,14 @@ const INVALID_BUMP: Status = fixed(Code::InvalidArgument, "urd: --bump-revision 
 /// time to find this cluster and renew the lease.
 const UNKNOWN_TTL: i64 = 60;
 const LEASES_PER_STEP: usize = 1000;
+/// For a cluster whose version has no gaps yet.
+const DEFAULT_BUMP: i64 = 1_000_000_000;
 
 pub(super) async fn finish<N: LogAccess>(
     node: &Rc<N>,
     request: FinishRequest,
 ) -> Result<FinishResponse, Status> {
-    if request.bump_revision <= 0 {
+    if request.bump_revision < 0 {
         return Err(INVALID_BUMP);
     }
     // Fail early, before the wait for the source. The copy may advance meanwhile, so the revision
@@ -47,8 +51,21 @@ pub(super) async fn finish<N: LogAccess>(
     if staged_steps() > staged_before {
         return Err(precondition_error(NEW_COPY));
     }
+    let view = node.published().view.clone();
+    let leaves_gap =
+        request.bump_revision == 0 && view.members().version().has(Feature::RevisionGaps);
+    let raised_revision = if leaves_gap {
+        let now = Duration::from_nanos(u64::try_from(node.unix_nanoseconds()).unwrap_or_default());
+        Some(view.gaps().next_end(view.revision(), now).0)
+    } else {
+        revision.checked_add(match request.bump_revision {
+            0 => DEFAULT_BUMP,
+            bump => bump,
+        })
+    };
+    drop(view);
     // Stay well below the bound of revisions: members accept no higher ones from each other.
-    let raised_revision = match revision.checked_add(request.bump_revision) {
+    let raised_revision = match raised_revision {
         Some(raised) if raised.cast_unsigned() <= NUMBER_MAX / 2 => raised,
         _ => return Err(INVALID_BUMP),
     };
@@ -56,7 +73,7 @@ pub(super) async fn finish<N: LogAccess>(
     if !request.dry_run {
         succeed_source(
             node,
-            End::Failover(StandbyFailover { revision, raised: raised_revision }),
+            End::Failover(StandbyFailover { revision, raised: raised_revision, leaves_gap }),
             None,
         )
         .await?;

@@ -52,6 +52,7 @@ impl WatchHub {
     /// True once all events of `view` are queued. Only then are waiting progress requests answered.
     fn advance(&mut self, view: &View) -> Checked<bool> {
         self.end_forbidden_watchers(view);
+        self.end_watchers_in_passed_gap(view);
         // Read more only after the events of the last scan are queued for all their watchers, which
         // keeps them in order.
         if self.scan.is_none() {

@@ -89,17 +89,20 @@ impl WatchHub {
         });
         ids.extend(&dropped.watch_ids);
         for id in ids {
-            self.forget(WatcherId { stream, id });
-            let response = WatchResponse {
-                compact_revision: compacted.0,
-                ..self.cancellation(id, Revision(0))
-            };
-            let hub_stream = &mut self.streams[stream];
-            hub_stream.outbox.push(&response);
-            // As in etcd, the id stays reserved until the client cancels the watcher.
-            self.reserved_id_count += hub_stream.reserve_ended_id(id);
+            self.end_as_compacted(WatcherId { stream, id }, compacted);
         }
         self.finish_ending(stream, &dropped);
+    }
+
+    pub(super) fn end_as_compacted(&mut self, watcher_id: WatcherId, compacted: Revision) {
+        let WatcherId { stream, id } = watcher_id;
+        self.forget(watcher_id);
+        let response =
+            WatchResponse { compact_revision: compacted.0, ..self.cancellation(id, Revision(0)) };
+        let hub_stream = &mut self.streams[stream];
+        hub_stream.outbox.push(&response);
+        // As in etcd, the id stays reserved until the client cancels the watcher.
+        self.reserved_id_count += hub_stream.reserve_ended_id(id);
     }
 
     pub(super) fn end_watchers_if_next_is_compacted(&mut self, stream: usize, view: &View) {
@@ -148,7 +151,7 @@ impl WatchHub {
         WatchResponse { watch_id, canceled: true, ..self.empty_response(revision) }
     }
 
-    fn finish_ending(&mut self, stream: usize, dropped: &Dropped) {
+    pub(super) fn finish_ending(&mut self, stream: usize, dropped: &Dropped) {
         self.charge_watchers();
         // The stream's other watchers still wait for the answer.
         if dropped.has_progress_response {

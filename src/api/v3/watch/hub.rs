@@ -27,6 +27,7 @@ use super::ending::AuthStamp;
 use super::events::Outgoing;
 use super::groups::{WatcherGroups, WatcherId};
 use super::large::LargeRevision;
+use super::lost::GapState;
 use super::outbox::{NO_WATCH_ID, Next};
 use super::range::{EventOptions, Selection, WatchedRange};
 use super::scan::Scan;
@@ -82,6 +83,7 @@ pub struct WatchHub {
     /// New revisions whose events are not queued for all synced watchers yet.
     pub(super) scan: Option<Scan>,
     pub(super) sweep: Sweep,
+    pub(super) gap_state: GapState,
     /// Whether all events up to the newest revision that the hub has seen are queued for the synced
     /// watchers.
     pub(super) has_queued_all_events: bool,
@@ -115,6 +117,7 @@ impl WatchHub {
             reserved_id_count: 0,
             scan: None,
             sweep: Sweep::default(),
+            gap_state: GapState::default(),
             has_queued_all_events: true,
             has_met_damage: false,
             progress_requests: BTreeSet::new(),
@@ -307,8 +310,12 @@ impl WatchHub {
             0 => view.revision().next(),
             start => Revision(start),
         };
-        let created =
-            WatchResponse { watch_id: id, created: true, ..self.empty_response(view.revision()) };
+        let created = WatchResponse {
+            watch_id: id,
+            created: true,
+            urd_gaps: view.gaps().encode_if_any().into(),
+            ..self.empty_response(view.revision())
+        };
         let group_id = self.groups.add_watcher(selection);
         let hub_stream = &mut self.streams[stream];
         let watcher = Watcher {
@@ -333,6 +340,9 @@ impl WatchHub {
         self.watcher_count += 1;
         self.charge_watchers();
         self.classify_watcher(WatcherId { stream, id });
+        if request.start_revision > 0 {
+            self.end_if_lost(WatcherId { stream, id }, view);
+        }
     }
 
     /// Answers a progress request, if the stream has watchers and none of them lags or starts at a

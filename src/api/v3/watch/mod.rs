@@ -13,6 +13,7 @@ mod groups;
 mod horizon;
 pub mod hub;
 mod large;
+mod lost;
 mod outbox;
 mod range;
 mod range_tree;
@@ -54,7 +55,9 @@ use self::stream::{CLIENT_GONE, WatchStreamEnd};
 use super::access;
 use super::requests::decode;
 use super::waits::until_unable_to_serve;
-use crate::node::{DAMAGED, LeaderAccess, Tasks, WatchAccess, fail_if_damaged, poll_done};
+use crate::node::{
+    DAMAGED, LeaderAccess, LogAccess, Tasks, WatchAccess, fail_if_damaged, poll_done,
+};
 
 /// Requests that a stream takes before other tasks run.
 const REQUESTS_PER_PASS: usize = 64;
@@ -122,7 +125,7 @@ struct StreamTask<N> {
     prefetch: Option<BoxedLocal<()>>,
 }
 
-impl<N: Tasks + WatchAccess> StreamTask<N> {
+impl<N: LogAccess + WatchAccess> StreamTask<N> {
     async fn run(&mut self) -> Result<Infallible, WatchStreamEnd> {
         loop {
             let large_revision = poll_fn(|context| self.poll_serve(context)).await?;
@@ -225,6 +228,7 @@ impl<N: Tasks + WatchAccess> StreamTask<N> {
                     let message = message?;
                     request_weight += 1 + message.len() / BYTES_PER_EXTRA_REQUEST;
                     handle_request(&self.node, self.stream_id, &self.credentials, &message)?;
+                    lost::pass_gap_for_waiters(&self.node);
                 }
                 Poll::Ready(None) => self.is_input_closed = true,
                 Poll::Pending => break,

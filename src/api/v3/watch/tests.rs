@@ -1,6 +1,7 @@
 //! The hub without streams: the responses, their order, and slow clients.
 
 mod catch_up;
+mod lost;
 
 use std::sync::Arc;
 use std::task::{Context, Waker};

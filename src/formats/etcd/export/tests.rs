@@ -13,6 +13,7 @@ use urd_proto::etcdserverpb::{
 };
 use urd_store::Store;
 use urd_store::command::{Batch, BatchBuilder, Command};
+use urd_store::history::Identify;
 use urd_store::load::Orphans;
 
 use super::*;
@@ -306,6 +307,24 @@ fn a_restore_branches_where_the_snapshot_was_taken() {
     let expected = first.branch(Timeline::PENDING, Index(2), Revision(3));
     assert_eq!(store.members().history(), Some(&expected));
     assert_eq!(restored(&mut store, 0).members().history(), Some(&expected), "it has never run");
+}
+
+#[test]
+fn a_snapshot_keeps_the_gaps_and_a_revision_that_has_passed_one() {
+    let mut feed = Feed::new();
+    feed.store.restore_history(&ClusterHistory::new(Origin(7), Timeline(1))).unwrap();
+    feed.put(b"a", b"1", 0);
+    feed.store.begin_cluster(&[]).unwrap();
+    feed.apply(&Command::Identify(Identify::default().with_time(std::time::Duration::ZERO)));
+    assert!(restored(&mut feed.store, 1000).gaps().is_empty(), "a bump replaces them");
+    let pass = Command::Identify(Identify::passing_gap());
+    let write = Command::Put(put(b"a", b"2", 0));
+    for command in [Command::Identify(Identify::default()), pass, write] {
+        feed.apply(&command);
+        let copy = restored(&mut feed.store, 0);
+        assert_eq!((copy.revision(), copy.gaps()), (feed.store.revision(), feed.store.gaps()));
+        assert_eq!(copy.view().hash_kv(Revision(0)), feed.store.view().hash_kv(Revision(0)));
+    }
 }
 
 /// Adds the next changes of the store's database to `conversion`. Returns false if the conversion

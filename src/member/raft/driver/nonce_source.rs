@@ -1,4 +1,7 @@
 //! Writes a leader's [nonce](crate::admission::TermNonces) into the first entry of its term.
+//! After a recovery, that entry also has the leader's time, which closes the [gap](urd_store::gaps).
+
+use std::time::Duration;
 
 use raft::StateRole;
 use raft::eraftpb::{Entry, EntryType};
@@ -13,17 +16,27 @@ use super::Driver;
 pub(super) struct NonceSource {
     random: SplitMix64,
     last_term_with_nonce: u64,
+    unix_time: Duration,
 }
 
 impl NonceSource {
     pub(super) fn new(options: &DriverOptions) -> Self {
         // Hash `start_id` first: a plain XOR could give two members the same seed.
         let seed = SplitMix64::new(options.start_id).draw() ^ options.member.0;
-        Self { random: SplitMix64::new(seed), last_term_with_nonce: 0 }
+        Self { random: SplitMix64::new(seed), last_term_with_nonce: 0, unix_time: Duration::ZERO }
     }
 }
 
 impl<D: Disk, P, R> Driver<D, P, R> {
+    /// Reads the wall clock if a gap is open. Call this before anything that can win an election.
+    #[inline]
+    pub(crate) fn read_clock_for_gap(&mut self, unix_nanoseconds: impl FnOnce() -> i64) {
+        if self.store().gaps().is_open() {
+            let nanoseconds = u64::try_from(unix_nanoseconds()).unwrap_or_default();
+            self.nonce_source.unix_time = Duration::from_nanos(nanoseconds);
+        }
+    }
+
     /// Gives a leader's term its nonce, unless it has one. Call this after each step of raft-rs
     /// that can win an election.
     ///
@@ -55,7 +68,11 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         }
         let index = self.node.last_index().0;
         let nonce = TermNonce { index, term, number: self.nonce_source.random.draw() };
-        let data = BatchBuilder::of_command(&Command::Identify(Identify::of_nonce(nonce))).finish();
+        let mut request = Identify::of_nonce(nonce);
+        if self.store().gaps().is_open() {
+            request = request.with_time(self.nonce_source.unix_time);
+        }
+        let data = BatchBuilder::of_command(&Command::Identify(request)).finish();
         let raft = &mut self.node.raw.raft;
         let unstable = &mut raft.r.raft_log.unstable;
         // The entry is changed in place, so raft-rs' count of its unstable bytes must follow.

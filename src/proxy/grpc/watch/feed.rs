@@ -10,6 +10,7 @@ use urd_base::ids::Revision;
 use urd_proto::etcdserverpb::WatchCreateRequest;
 use urd_proto::etcdserverpb::watch_create_request::FilterType;
 use urd_proto::mvccpb::Event;
+use urd_store::gaps::Gaps;
 
 use super::events::{EncodedEvents, ResponseEvents};
 use crate::grpc::namespace::Namespace;
@@ -185,9 +186,16 @@ impl Feed {
         }
     }
 
+    /// Whether `start` lies in a recovery's gap, and the cluster has not seen it as this feed's
+    /// start. Only the cluster can tell such a watcher that its revision is lost.
+    pub(super) fn would_hide_loss(&self, start: Revision, gaps: &Gaps) -> bool {
+        gaps.losing(start).is_some() && self.first_revision != Some(start)
+    }
+
     /// Whether the feed can serve a watcher that starts at `start`, which may be [`FROM_NOW`].
-    pub(super) fn can_serve(&self, start: Revision) -> bool {
+    pub(super) fn can_serve(&self, start: Revision, gaps: &Gaps) -> bool {
         match (start, self.first_revision) {
+            _ if self.would_hide_loss(start, gaps) => false,
             // The watch also begins at the cluster's current revision, which is not known yet.
             (FROM_NOW, None) => true,
             // Until the watch has passed `joinable_after`, it replays old events or waits for a

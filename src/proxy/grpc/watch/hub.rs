@@ -29,6 +29,7 @@ use urd_proto::etcdserverpb::{
     WatchResponse,
 };
 use urd_rpc::{Encoded, Status};
+use urd_store::gaps::Gaps;
 
 use super::feed::{ArrivingEvents, FROM_NOW, Feed, FeedState, Lagging, Topic};
 use crate::grpc::namespace::Namespace;
@@ -146,6 +147,8 @@ pub struct ProxyWatchHub {
     /// The newest response header received from the cluster. Its revision is the newest one that
     /// the proxy knows of.
     pub(super) header: ResponseHeader,
+    /// As of the cluster's last confirmation of a watch. A recovery ends all its streams.
+    pub(super) gaps: Gaps,
     pub(super) events_saved: u64,
     pub(super) buffered_bytes: usize,
 }
@@ -275,7 +278,8 @@ impl ProxyWatchHub {
     /// Returns the key of a feed that has the events from `start` on.
     fn find_or_open_feed(&mut self, topic: Topic, start: Revision) -> usize {
         let same_topic = self.feeds_by_topic.get(&topic).into_iter().flatten().copied();
-        let suitable = same_topic.filter(|feed_key| self.feeds[*feed_key].can_serve(start));
+        let suitable =
+            same_topic.filter(|feed_key| self.feeds[*feed_key].can_serve(start, &self.gaps));
         // Prefer the feed that has advanced furthest.
         let suitable = suitable.max_by_key(|feed_key| self.feeds[*feed_key].next_revision);
         suitable.unwrap_or_else(|| {

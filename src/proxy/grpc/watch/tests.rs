@@ -26,6 +26,7 @@ struct Cluster {
     id_next: i64,
     responses: VecDeque<WatchResponse>,
     created: usize,
+    gaps: Bytes,
 }
 
 impl Cluster {
@@ -51,8 +52,13 @@ impl Cluster {
                     let watch_id = self.id_next;
                     self.watches.insert(watch_id, next);
                     let header = self.header();
-                    let created =
-                        WatchResponse { header, watch_id, created: true, ..Default::default() };
+                    let created = WatchResponse {
+                        header,
+                        watch_id,
+                        created: true,
+                        urd_gaps: self.gaps.clone(),
+                        ..Default::default()
+                    };
                     self.responses.push_back(created);
                 }
                 RequestUnion::CancelRequest(cancel) => drop(self.watches.remove(&cancel.watch_id)),
@@ -166,6 +172,22 @@ fn fragments_of_the_cluster_are_joined_and_divided_as_each_client_wants() {
         responses.map(|it| (it.events.len(), it.fragment)).collect::<Vec<_>>()
     };
     assert_eq!((shape(whole), shape(divided)), (vec![(60, false)], vec![(41, true), (19, false)]));
+}
+
+#[test]
+fn the_cluster_sees_each_start_revision_that_a_recovery_has_lost() {
+    let mut hub = ProxyWatchHub::default();
+    let gaps = Bytes::copy_from_slice([0_u64, 7, 100].map(u64::to_le_bytes).as_flattened());
+    let mut cluster = Cluster { revision: 7, gaps, ..Cluster::default() };
+    // The first lost watcher joins a feed before the proxy has learned of the gap.
+    for starts in [[3, 20], [4, 30]] {
+        for start in starts {
+            let stream = hub.open_stream(WatchIdentity::Guest, false).stream_key;
+            hub.create_watcher(stream, &request(start));
+        }
+        cluster.settle(&mut hub);
+    }
+    assert_eq!(cluster.watches.into_values().collect::<Vec<_>>(), [8, 20, 30]);
 }
 
 #[test]

@@ -7,6 +7,7 @@ use urd_base::ids::Revision;
 use urd_proto::etcdserverpb::watch_request::RequestUnion;
 use urd_proto::etcdserverpb::{ResponseHeader, WatchCancelRequest, WatchRequest, WatchResponse};
 use urd_rpc::Status;
+use urd_store::gaps::Gaps;
 
 use super::feed::{
     ALL_BUFFERS_BYTES_MAX, BATCH_BYTES_MAX, FEED_BUFFER_BYTES_MAX, FROM_NOW, FeedState,
@@ -148,6 +149,7 @@ impl ProxyWatchHub {
         let feed = &mut self.feeds[feed_key];
         feed.state = FeedState::Open(response.watch_id);
         feed.record_creation(revision);
+        self.gaps = Gaps::decode(&response.urd_gaps).unwrap_or_default();
         // Watchers without a start revision begin after the newest revision that the proxy has seen
         // (`self.header`). `feed.next_revision` follows from this response, and may be older if
         // that comes from a lagging member.
@@ -156,6 +158,9 @@ impl ProxyWatchHub {
             let watcher = &mut self.watchers[watcher_key];
             if watcher.next_revision == FROM_NOW {
                 watcher.next_revision = first_new_revision;
+            } else if self.feeds[feed_key].would_hide_loss(watcher.next_revision, &self.gaps) {
+                self.reassign_feed(watcher_key);
+                continue;
             }
             self.queue_created(watcher_key);
         }
@@ -307,7 +312,7 @@ impl ProxyWatchHub {
             && from.watchers.iter().all(|watcher_key| {
                 match self.watchers[*watcher_key].next_revision {
                     FROM_NOW => false,
-                    next_revision => to.can_serve(next_revision),
+                    next_revision => to.can_serve(next_revision, &self.gaps),
                 }
             })
     }

@@ -31,7 +31,7 @@ pub(super) const HISTORY: u64 = 1 << 20;
 /// Upper bound of the requests in one tick.
 const REQUESTS_MAX: usize = 4;
 /// The Unix time at which a process begins, in nanoseconds.
-const BEGIN: i64 = 1_700_000_000_000_000_000;
+const BEGIN: i64 = 1_800_000_000_000_000_000;
 
 const PATHS: &[&str] = &["/a", "/a/b", "/a/_c", "/d", "/d/e/f", "/q"];
 

@@ -36,11 +36,12 @@ pub(crate) enum MigrateCommand {
         /// source's last changes may be missing
         #[arg(long)]
         source_lost: bool,
-        /// With --source-lost: add this to the cluster's revision. It must exceed the number of
-        /// revisions that were not copied
-        #[arg(long, requires = "source_lost", value_name = "N", default_value = "1000000000",
+        /// With --source-lost: add this to the cluster's revision, and compact its history. It must
+        /// exceed the number of revisions that were not copied [default: skip revisions by the
+        /// clock, and keep the history]
+        #[arg(long, requires = "source_lost", value_name = "N",
             value_parser = clap::value_parser!(i64).range(1..))]
-        bump_revision: i64,
+        bump_revision: Option<i64>,
         /// Switch even if the source has v2 keys or v2 users, and leave them behind
         #[arg(long)]
         without_v2: bool,
@@ -63,6 +64,7 @@ pub(crate) async fn run(global: &Global, command: MigrateCommand) -> Result<(), 
             printer.print_response(&response, describe_status(&response), None)
         }
         MigrateCommand::Finish { dry_run, source_lost, bump_revision, without_v2 } => {
+            let bump_revision = bump_revision.unwrap_or_default();
             let request = urdpb::FinishRequest { dry_run, source_lost, bump_revision, without_v2 };
             let finished = client.call_within(Some(FINISH_TIMEOUT), &MIGRATION_FINISH, &request);
             let response = finished.await?;

@@ -125,7 +125,7 @@ impl ArchivedCluster {
         truth: &mut DigestGraph,
         rng: &mut Rng,
     ) -> Self {
-        store.begin_cluster(&records(members)).expect("the files are sound");
+        store.begin_cluster_without_gap(&records(members)).expect("the files are sound");
         give_new_timeline(&mut store, rng);
         Self::of_store(store, members, truth)
     }

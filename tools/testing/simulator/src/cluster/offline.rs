@@ -87,7 +87,7 @@ impl SimulatedCluster {
             let disk = &member.disk;
             disk.names().iter().for_each(|name| disk.take(name));
             let mut store = backup.restore(disk, sizes, 0, &changes)?;
-            store.begin_cluster(&known.to_vec())?;
+            store.begin_cluster_without_gap(&known.to_vec())?;
             fingerprints.push(DataFingerprint::of(&store.view())?);
             store.record_bootstrap(log)?;
             let options = LogOptions {
@@ -121,7 +121,7 @@ impl SimulatedCluster {
         let log = restored_log(backup, rng);
         for disk in self.members.values().map(|member| &member.disk) {
             let mut store = backup.restore(disk, self.settings.scale.engine, 0, changes)?;
-            store.begin_cluster(&self.first)?;
+            store.begin_cluster_without_gap(&self.first)?;
             store.record_bootstrap(log)?;
             let options = LogOptions {
                 segment_bytes: self.settings.usual_segment_bytes(),

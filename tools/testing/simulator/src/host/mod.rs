@@ -40,7 +40,7 @@ use urd_store::{CompactionHash, Damage};
 pub use self::executor::SteppedExecutor;
 
 /// The Unix time at which a shard begins, in nanoseconds.
-const BEGIN: i64 = 1_700_000_000_000_000_000;
+const BEGIN: i64 = 1_800_000_000_000_000_000;
 /// The lowest cost, for speed.
 const PASSWORD_COST: u32 = 4;
 /// How often one run polls the tasks at most.

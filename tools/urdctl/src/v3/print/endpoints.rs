@@ -31,6 +31,7 @@ impl EndpointStatus {
         status.urd_is_standby = false;
         status.urd_reports_v2_data = false;
         status.urd_has_v2_data = false;
+        status.urd_gaps.clear();
         let mut extra = Vec::new();
         if shows_history {
             let origin = history.as_ref().map(|history| history.origin.to_string());
