@@ -12,6 +12,6 @@ steps() {
 }
 check() {
     boot_alone --restore-from "$T/snapshot" && serves 0 && has_all_puts 0
-    at 0 get before --rev 2 2>&1 | grep -q compacted || wrong "the past is not compacted"
+    at 0 get before --rev 3 2>&1 | grep -q compacted || wrong "the next revision is not skipped"
 }
 cut_power

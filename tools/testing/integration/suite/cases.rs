@@ -236,11 +236,14 @@ cases! {
         restore_takes_no_more_space,
         restores_by_etcd_form_one_timeline,
         restores_form_one_timeline,
+        standby_of_a_recovered_source,
         standby_of_a_replaced_etcd,
         standby_of_a_restored_etcd,
         standby_whose_followers_lack_room,
         standby_without_room_for_a_new_copy,
         switch_during_an_upgrade,
+        watch_across_a_forced_cluster,
+        watch_across_a_restore,
     }
     system {
         container_without_io_uring,

@@ -189,7 +189,7 @@ async fn a_cluster_is_restored_from_a_backup_of_etcd() {
     }
     let mut client = cluster.client("infra1").await;
     let put = client.put(put_request("after", b"1")).await.expect("put");
-    assert_eq!(put.header.expect("a header").revision, revision + 1);
+    assert!(put.header.expect("a header").revision > revision + 1_000_000_000, "a gap follows");
     let enable = pb::AuthEnableRequest {};
     let enabled = client.call("/etcdserverpb.Auth/AuthEnable", enable).await;
     let _: pb::AuthEnableResponse = enabled.expect("root has its role");

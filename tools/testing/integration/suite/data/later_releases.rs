@@ -139,7 +139,9 @@ async fn opens_whole(release: &str, file: &str, name: &str, prepare: impl FnOnce
         .data_directory(&scratch.path().join(name))
         .start();
     let mut found = String::new();
-    transcript(&mut server, &mut found).await.expect("write to a string");
+    transcript(&mut server, /* is_restored */ file != name, &mut found)
+        .await
+        .expect("write to a string");
 
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("suite/data").join(release);
     let path = folder.join(name).with_extension("txt");
@@ -153,7 +155,7 @@ async fn log_in(server: &Server, user: &str, password: &str) -> Client {
     Client::connect(&server.endpoint()).await.log_in(user, password).await.expect("log in")
 }
 
-async fn transcript(server: &mut Server, lines: &mut String) -> fmt::Result {
+async fn transcript(server: &mut Server, is_restored: bool, lines: &mut String) -> fmt::Result {
     let mut root = log_in(server, "root", "secret").await;
     let header = root.range(get_request("key")).await.expect("get").header;
     let newest = header.expect("a header").revision;
@@ -177,7 +179,9 @@ async fn transcript(server: &mut Server, lines: &mut String) -> fmt::Result {
     let mut root = log_in(server, "root", "secret").await;
     let pair = root.range(get_request("/small/7")).await.expect("get").kvs.remove(0);
     let created = pair.create_revision;
-    let changed = pair.mod_revision;
+    // The responses were recorded when a restore left no gap.
+    assert_eq!(pair.mod_revision > newest + 1, is_restored, "{pair:?}");
+    let changed = pair.mod_revision.min(newest + 1);
     let version = pair.version;
     let value = super::brief(&pair.value);
     writeln!(lines, "after a put and a restart: {value}, {created} to {changed}, version {version}")

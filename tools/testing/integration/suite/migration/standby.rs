@@ -3,6 +3,7 @@
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use tokio_stream::StreamExt;
+use urd_base::version::Feature;
 use urd_proto::etcdserverpb as pb;
 
 use super::forwarder::Forwarder;
@@ -51,6 +52,11 @@ async fn clients_read_again_after_the_source_is_lost() {
     drop(source);
     let mut new = Client::connect(&standby.endpoint()).await;
     assert_eq!(value(&mut new, "a").await.unwrap(), b"copied");
+    until("the standby's version has gaps", async || {
+        let status = new.status(pb::StatusRequest {}).await.expect("a status");
+        status.urd_cluster_version >= Feature::RevisionGaps.needs().0.into()
+    })
+    .await;
     // One client has seen only what was copied, and the other one the lost revision.
     let mut watches = Vec::new();
     for start_revision in [3, 4] {
@@ -68,11 +74,14 @@ async fn clients_read_again_after_the_source_is_lost() {
     assert!(tried.contains("The last revision that was copied is 2"), "{tried}");
     assert!(caught_up(&standby) <= cut);
     let finished = migrate(&standby, &LOST).await.expect("finish");
-    assert!(finished.contains("takes writes now, after revision 1000000002"), "{finished}");
-    for responses in &mut watches {
-        let response = responses.message().await.expect("a response").expect("no end");
-        assert_eq!((response.canceled, response.compact_revision), (true, 1_000_000_002));
-    }
+    let ended = watches[1].message().await.expect("a response").expect("no end");
+    let raised = ended.compact_revision;
+    assert!(ended.canceled && raised > 1_000_000_000, "{ended:?}");
+    assert!(finished.contains(&format!("takes writes now, after revision {raised}")), "{finished}");
+    new.put(pb::PutRequest { lease: 7, ..put_request("a", b"copied") }).await.expect("put");
+    let continued = watches[0].message().await.expect("a response").expect("no end");
+    assert_eq!(continued.events[0].kv.as_ref().expect("a put").mod_revision, raised + 1);
+    new.range(pb::RangeRequest { revision: 2, ..get_request("a") }).await.expect("the history");
     let at_lost = new.range(pb::RangeRequest { revision: 3, ..get_request("a") }).await;
     assert!(at_lost.unwrap_err().message().contains("compacted"));
     assert!(migrate(&standby, &LOST).await.unwrap_err().contains("no migration is under way"));
@@ -81,7 +90,7 @@ async fn clients_read_again_after_the_source_is_lost() {
     standby.restart();
     let mut new = Client::connect(&standby.endpoint()).await;
     let put = new.put(put_request("b", b"new")).await.expect("put");
-    assert_eq!(put.header.expect("a header").revision, 1_000_000_003);
+    assert_eq!(put.header.expect("a header").revision, raised + 2);
     assert_eq!(value(&mut new, "a").await.unwrap(), b"copied");
     new.lease_revoke(pb::LeaseRevokeRequest { id: 7 }).await.expect("no lease is held");
     assert_eq!(value(&mut new, "a").await, None);
