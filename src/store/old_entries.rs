@@ -5,8 +5,6 @@ use urd_base::error::Rejected;
 use urd_base::limits::NUMBER_MAX;
 use urd_base::version::{Feature, Version};
 
-use crate::migration::{Clear, MigratedUsers};
-
 /// Whether a transaction may compare any number of keys at this cluster version.
 pub(crate) fn has_unlimited_compares(version: Version) -> bool {
     !version.has(Feature::LimitedCompares)
@@ -17,12 +15,12 @@ pub(crate) fn honours_invalid_permissions(version: Version) -> bool {
     !version.has(Feature::InvalidPermissions)
 }
 
-/// Whether this step copies the source's users without recording that it has.
-pub(crate) fn leaves_users_unmarked(request: &MigratedUsers) -> bool {
-    !request.is_marked
+/// Whether a migration's `Users` step copies the users without recording that it has.
+pub(crate) fn leaves_users_unmarked(is_marked: bool) -> bool {
+    !is_marked
 }
 
-/// A migration's copied revision until a series of [`Clear`] steps ends. No copied change follows
+/// A migration's copied revision until a series of `Clear` steps ends. No copied change follows
 /// it, so none is accepted meanwhile.
 const WITHIN_CLEAR_SERIES: i64 = -1;
 
@@ -31,11 +29,14 @@ const WITHIN_CLEAR_SERIES: i64 = -1;
 ///
 /// Returns the copied revision after a step that is not the last, and `None` for the last or only
 /// one.
-pub(crate) fn revision_within_clear_series(request: Clear) -> Result<Option<i64>, Rejected> {
-    if request.is_last {
+pub(crate) fn revision_within_clear_series(
+    up_to: i64,
+    is_last: bool,
+) -> Result<Option<i64>, Rejected> {
+    if is_last {
         return Ok(None);
     }
-    let is_valid = u64::try_from(request.up_to).is_ok_and(|number| number <= NUMBER_MAX);
+    let is_valid = u64::try_from(up_to).is_ok_and(|number| number <= NUMBER_MAX);
     if is_valid { Ok(Some(WITHIN_CLEAR_SERIES)) } else { Err(Rejected::MigrationMismatch) }
 }
 

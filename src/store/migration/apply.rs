@@ -97,7 +97,7 @@ impl Migrator<'_> {
             Step::Users(request) => {
                 auth::replace(self.engine, &mut self.state.auth, self.auth_changes, request)?;
                 self.state.auth.follow_version(self.state.members.version());
-                migration.has_users |= !old_entries::leaves_users_unmarked(request);
+                migration.has_users |= !old_entries::leaves_users_unmarked(request.is_marked);
             }
             Step::Compaction(request) => self.copy_compaction(&migration, *request)?,
             Step::Clear(request) => {
@@ -464,7 +464,7 @@ impl Migrator<'_> {
         if !matches!(migration.phase(), Phase::Copying | Phase::Following) {
             return Err(Rejected::MigrationMismatch.into());
         }
-        let unfinished = old_entries::revision_within_clear_series(request)?;
+        let unfinished = old_entries::revision_within_clear_series(request.up_to, request.is_last)?;
         drop_staged_parts(self.engine, migration)?;
         self.remove_all_keys()?;
         if unfinished.is_none() {
