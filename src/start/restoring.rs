@@ -5,7 +5,7 @@ use std::error::Error;
 use std::path::Path;
 
 use futures_lite::future::block_on;
-use urd_base::ids::{Index, Revision};
+use urd_base::ids::Index;
 use urd_config::archive::{Destination, Restore};
 use urd_config::{ClusterState, Config};
 use urd_formats::archive::catalogue::{self, NotArchived, RestorePriority, Series};
@@ -212,7 +212,7 @@ fn from_archive(
         }
         error => restore_error(error),
     })?;
-    refuse_repetition(source, wanted, restored.moment.index, restored.moment.revision)?;
+    refuse_repetition(source, wanted, restored.moment.index, &restored.store)?;
     tracing::info!(time = %restored.moment.time, "read the archive");
     Ok(restored.store)
 }
@@ -223,21 +223,22 @@ fn refuse_repetition(
     source: &ArchiveSource,
     wanted: &Restore,
     index: Index,
-    revision: Revision,
+    store: &Store,
 ) -> Result<(), RunError> {
     if wanted.target == catalogue::RestoreTarget::Newest {
         return Ok(());
     }
     let planned = restore::plan(source, wanted.target).map_err(restore_error)?.base.series;
+    // A restored cluster keeps its revision until its first write, so its own series may be the one
+    // that has the target.
+    let gaps = store.gaps();
+    let is_at_recovery =
+        gaps.is_open() || gaps.closed().last().is_some_and(|gap| store.revision() <= gap.end);
     let is_earlier_restore = |series: &&Series| {
         let Some(descent) = series.descent() else { return false };
         let branches_here =
             descent.parent == Some(planned.timeline) && descent.branch_index == index;
-        // A restored cluster keeps its revision until its first write, so its own series may be the
-        // one that has the target.
-        let begins_here = series.id() == planned
-            && descent.parent.is_some()
-            && series.files().first().is_some_and(|oldest| oldest.end.revision == revision);
+        let begins_here = is_at_recovery && series.id() == planned;
         series.newest().restore_priority == RestorePriority::Used && (branches_here || begins_here)
     };
     require_consent(

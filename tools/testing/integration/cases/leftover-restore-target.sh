@@ -22,6 +22,7 @@ serve "${RESTORE[@]}" --restore-to "$time"
 has good && urdctl put key later >/dev/null && eventually is_archived || wrong "the time is not restored"
 lose
 refused --restore-to "$time" || wrong "it goes back again: $(last_words "$T/out")"
+refused --restore-to 2 || wrong "it goes back to the same revision again: $(last_words "$T/out")"
 timeline=$(grep -oP -m 1 -e '--restore-timeline=\w+' "$T/out")
 serve --restore-from "$T/archive"
 has later || wrong "the later write is not restored"
