@@ -135,10 +135,7 @@ function facts(metrics, now) {
   return {
     Keys: number(value("etcd_debugging_mvcc_keys_total")),
     Revision: number(revision),
-    History:
-      compacted > 0
-        ? `${plural(revision - compacted, "revision")}, since ${number(compacted)}`
-        : "complete, never compacted",
+    History: compacted > 0 ? `since revision ${number(compacted)}` : "complete, never compacted",
     "Last compaction": last ? `${span(now / 1000 - last)} ago` : "none since startup",
     Checkpoints: checkpoints
       ? `${number(checkpoints)} since startup, ${duration(average)} each`
