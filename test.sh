@@ -60,6 +60,7 @@ kubernetes)
     run cargo build --locked
     etcd=$(dirname "$(command -v etcd)")
     run env URD="$target/debug/urd" PATH="$target/kubernetes/bin:$PATH" unshare --net tools/testing/kubernetes/test-upgrade
+    run env URD="$target/debug/urd" PATH="$target/kubernetes/bin:$PATH" unshare --net tools/testing/kubernetes/test-restore
     run tools/testing/kubernetes/up --programs "$target/debug" tools/testing/kubernetes/test-chart
     run tools/testing/kubernetes/up --programs "$target/debug" tools/testing/kubernetes/test-takeover "$etcd"
     run tools/testing/kubernetes/up --programs "$target/debug" --kubeadm "$etcd" tools/testing/kubernetes/test-kubeadm
