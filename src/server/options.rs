@@ -39,7 +39,8 @@ pub fn member_shared(member: &PreparedMember) -> Result<MemberShared, RunError> 
     let metrics = Arc::new(Metrics::new(shards.count(), config.features()));
     let memory_limit = memory_limit::of(config.memory_limit);
     let monitors = start_monitors(config, memory_limit, &metrics, cpus)?;
-    let startup = Startup::begin(config, identity.member).map_err(RunError::Random)?;
+    let startup =
+        Startup::begin(config, identity.member, member.has_force_flag).map_err(RunError::Random)?;
     let console = Arc::new(ConsoleData::new(shards.count()));
     let restarter = Arc::clone(&member.restarter);
     Ok(MemberShared {

@@ -24,7 +24,7 @@ pub struct Startup {
 
 impl Startup {
     /// Fails if the kernel provides no random number.
-    pub fn begin(config: &Config, own_id: MemberId) -> io::Result<Self> {
+    pub fn begin(config: &Config, own_id: MemberId, has_force_flag: bool) -> io::Result<Self> {
         let advertised = Member {
             id: own_id.0,
             name: config.name.clone(),
@@ -38,9 +38,7 @@ impl Startup {
             started_unix_nanoseconds: unix_nanoseconds(),
             cluster_wide_flags: config.cluster_wide_flags(),
             archive_interval: config.archive.as_ref().map(|it| it.interval),
-            // A survivor file sets this too, but only for one start.
-            forces_new_cluster: config.force_new_cluster
-                && config.unattended.survivor_file.is_none(),
+            forces_new_cluster: has_force_flag,
         })
     }
 }

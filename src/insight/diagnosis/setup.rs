@@ -45,7 +45,7 @@ fn forced_cluster(facts: &Facts) -> Option<Finding> {
     Some(
         Check::Settings
             .finds(format!("{} is running with --force-new-cluster", facts.name(id)))
-            .because(["a restart with this flag can split the cluster"])
+            .because(["the flag acts only once, so it would not work in another emergency"])
             .advise("Remove the flag from its configuration")
             .advise(facts.restart_advice()),
     )

@@ -111,10 +111,10 @@ s3 "/$name" -X DELETE
 refused 'missing|lacks' --restore-identity "$T/key"
 s3 "/$name" -X PUT --data-binary "@$T/object" -H 'content-type: application/octet-stream'
 
-# The third member comes when the new cluster has already uploaded. With --auto-rejoin the others would wait for it.
-start_member 0 --restore-from $URL --restore-identity "$T/key" --auto-rejoin=false
+# The third member comes when the new cluster has already uploaded. By default the others would wait for it.
+start_member 0 --restore-from $URL --restore-identity "$T/key" --bootstrap-with=majority
 eventually grep -q 'restored the data' "$T/m0.log" && eventually curl -so /dev/null "http://127.0.0.1:$P/version"
-start_member 1 --restore-from $URL --restore-identity "$T/key" --auto-rejoin=false
+start_member 1 --restore-from $URL --restore-identity "$T/key" --bootstrap-with=majority
 is_back() { urdctl get '' --prefix -w json 2>/dev/null | sed 's/.*"kvs"//' | cmp -s - "$T/before"; }
 eventually is_back || wrong "the keys are not back: $(last_words "$T/m0.log")"
 grep -q 'restored the data' "$T/m1.log" || wrong "the second member has begun empty"

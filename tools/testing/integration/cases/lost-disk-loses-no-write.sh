@@ -12,7 +12,7 @@ end_members KILL 0 1
 rm -r "$T/m1"
 
 start_members 1
-eventually logs 1 'needs a majority' || wrong "the empty member does not wait: $(last_words "$T/m1.log")"
+eventually logs 1 'needs all members' || wrong "the empty member does not wait: $(last_words "$T/m1.log")"
 start_members 2 --auto-rejoin
 for state in new existing; do
     [ $state = new ] || start_members 1 --initial-cluster-state existing

@@ -12,7 +12,7 @@ eventually are_ready 1 && [ "$(metric 1 urd_history)" = "$old" ] || wrong "the b
 end_members TERM 0
 end_members KILL 1 2
 rm -r "$T"/m[12]
-start_members 12 --enable-console --snapshot-count 5 --snapshot-catchup-entries 1
+start_members 12 --bootstrap-with majority --enable-console --snapshot-count 5 --snapshot-catchup-entries 1
 eventually at 1 put new 1 >/dev/null 2>&1 || wrong "two of three form no cluster: $(last_words "$T/m1.log")"
 for n in $(seq 10); do at 1 put "other-$n" 1 >/dev/null; done
 [ "$(metric 1 urd_history)" != "$old" ] || wrong "the empty cluster has the former history"
