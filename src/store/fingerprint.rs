@@ -48,11 +48,4 @@ impl DataFingerprint {
             hashes: [keys_hash.hash, tables_hash],
         })
     }
-
-    /// The fingerprint of the same data if they will skip revisions. It differs, so that they never
-    /// bootstrap a cluster together with data that will not. Peers compute it alike.
-    #[must_use]
-    pub fn with_skipped_revisions(self) -> Self {
-        Self { hashes: self.hashes.map(|hash| !hash), ..self }
-    }
 }

@@ -9,7 +9,6 @@
 //! clusters, which the handshake keeps apart.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use urd_base::history::{DirectoryId, LogId};
@@ -24,28 +23,13 @@ pub struct BootstrapDecision {
     /// The restored data with which the log begins. `None` if it begins without data.
     #[serde(rename = "seed")]
     pub restored_from: Option<DataFingerprint>,
-    /// The revision to which the restored data skip: the highest that a peer has proposed.
+    /// The revision to which the restored data skip. Only decisions from before protocol version 15
+    /// have one, and a member applies it at each start until its first checkpoint.
     pub first_revision: Option<Revision>,
     /// The data directories of the peers that took part. Each may have run raft since, but members
     /// record its id only when they meet it.
     #[serde(rename = "disks")]
     pub directory_ids: BTreeMap<MemberId, DirectoryId>,
-}
-
-/// The revision at which a cluster continues that has restored the revision `restored` by itself.
-///
-/// Nothing records how far the lost cluster came, and the same backup may be restored again, so a
-/// fixed increment would repeat revisions. The clock is ahead of every cluster that has averaged
-/// fewer than 100,000 revisions per second since its last restore. That rate keeps revisions below
-/// 10^14 for decades, above which Lua rounds them when it prints them.
-#[must_use]
-pub fn revision_after_restore(restored: Revision, since_unix_epoch: Duration) -> Revision {
-    /// 2026-01-01.
-    const EPOCH: Duration = Duration::from_secs(1_767_225_600);
-    /// For a clock that has not been set.
-    const SKIPPED_MIN: i64 = 1_000_000_000;
-    let by_clock = SKIPPED_MIN + (since_unix_epoch.saturating_sub(EPOCH).as_micros() / 10) as i64;
-    Revision(if by_clock > restored.0 { by_clock } else { restored.0 + by_clock })
 }
 
 /// Orders the attempts of all proposers. The directory id makes each ballot unique.

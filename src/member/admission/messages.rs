@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 use urd_base::history::{DirectoryId, LogId};
 use urd_base::identity::MemberIdentity;
-use urd_base::ids::{ClusterId, MemberId, Revision};
+use urd_base::ids::{ClusterId, MemberId};
 use urd_store::fingerprint::DataFingerprint;
 use urd_store::members::Member;
 
@@ -52,7 +52,6 @@ pub struct BootstrapPeer {
     /// `None` if its directory is empty.
     #[serde(rename = "seed")]
     pub restored_from: Option<DataFingerprint>,
-    pub proposed_revision: Option<Revision>,
     pub vote: Vote,
     /// It has found the cluster running, so no empty one must begin.
     pub expects_data: bool,

@@ -88,7 +88,6 @@ impl Newcomer {
         // Forget any admission from an interrupted startup. It never ran raft, so we ask again.
         let record = DirectoryIdentity {
             restored_from: record.restored_from,
-            proposed_revision: record.proposed_revision,
             bootstrap_vote: Some(vote),
             ..DirectoryIdentity::new(record.directory_id)
         };
@@ -231,7 +230,6 @@ impl Newcomer {
             vote,
             directory_id: self.record.directory_id,
             restored_from: self.record.restored_from,
-            proposed_revision: self.record.proposed_revision,
             expects_data: self.expects_data(),
         }
     }
@@ -385,7 +383,7 @@ impl Newcomer {
         Some(BootstrapDecision {
             log,
             restored_from: fingerprint,
-            first_revision: bootstrap_peers.iter().filter_map(|peer| peer.proposed_revision).max(),
+            first_revision: None,
             directory_ids: directory_ids.collect(),
         })
     }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use urd_base::history::{DirectoryId, LogId};
-use urd_base::ids::{MemberId, Revision};
+use urd_base::ids::MemberId;
 use urd_store::fingerprint::DataFingerprint;
 use urd_store::history::Recorded;
 use urd_store::{Checked, Store};
@@ -33,8 +33,6 @@ pub struct DirectoryIdentity {
     /// Describes the restored data in this directory, until its member is admitted.
     #[serde(rename = "seed")]
     pub restored_from: Option<DataFingerprint>,
-    /// The revision to which these data should skip, likewise.
-    pub proposed_revision: Option<Revision>,
     /// How `log` began. `None` if it was not bootstrapped, as in an earlier release.
     #[serde(rename = "founding")]
     pub bootstrap: Option<BootstrapDecision>,
@@ -57,7 +55,6 @@ impl DirectoryIdentity {
             log: None,
             directory_ids: BTreeMap::new(),
             restored_from: None,
-            proposed_revision: None,
             bootstrap: None,
             bootstrap_vote: None,
             encounters: Encounters::default(),
@@ -72,12 +69,6 @@ impl DirectoryIdentity {
             restored_from: Some(DataFingerprint::of(&store.view())?),
             ..Self::new(directory_id)
         })
-    }
-
-    /// Makes restored data skip to at least `revision` when their cluster is bootstrapped.
-    pub fn propose_revision(&mut self, revision: Revision) {
-        self.restored_from = self.restored_from.map(DataFingerprint::with_skipped_revisions);
-        self.proposed_revision = Some(revision);
     }
 
     /// Chooses the identity of a data directory that has no data. `stored` is the identity that an
@@ -125,7 +116,6 @@ impl DirectoryIdentity {
         self.directory_ids = directory_ids;
         self.bootstrap = bootstrap;
         self.restored_from = None;
-        self.proposed_revision = None;
     }
 
     #[must_use]
@@ -191,9 +181,7 @@ impl DirectoryIdentity {
         if !is_initial_store {
             return Ok(());
         }
-        // `--force-new-cluster` makes no decision, so the member's own proposal counts.
-        let first_revision = self.bootstrap.as_ref().and_then(|it| it.first_revision);
-        if let Some(revision) = first_revision.or(self.proposed_revision) {
+        if let Some(revision) = self.bootstrap.as_ref().and_then(|it| it.first_revision) {
             store.skip_to_revision(revision);
         }
         self.bootstrap.as_ref().map_or(Ok(()), |bootstrap| store.record_bootstrap(bootstrap.log))

@@ -451,39 +451,16 @@ fn a_member_that_has_skipped_its_restore_bootstraps_only_a_restored_cluster() {
 }
 
 #[test]
-fn members_that_restore_by_themselves_skip_to_one_revision() {
-    let restored = || {
-        let mut store = store(None);
-        store.branch_off().unwrap();
-        store
-    };
-    let restorer = |id, revision: Option<i64>| {
-        let mut record = DirectoryIdentity::of_restored(DirectoryId(id), &restored()).unwrap();
-        revision.inspect(|it| record.propose_revision(Revision(*it)));
-        Newcomer::new(plan(id, false), record, id)
-    };
-    let mut own = restorer(1, Some(500));
-    assert_eq!(
-        attempt(&mut own, &mut [restorer(2, None)]),
-        NewcomerStep::Wait(Wait::DifferentBackups)
-    );
-    assert!(matches!(attempt(&mut own, &mut [restorer(2, Some(700))]), NewcomerStep::Admitted(_)));
-    let mut store = restored();
-    own.record().write_bootstrap_to(&mut store).unwrap();
+fn a_stored_decision_with_a_first_revision_is_applied() {
+    let mut own = restored(1, 1);
+    attempt(&mut own, &mut [restored(2, 2)]);
+    let mut record = own.record().clone();
+    record.bootstrap.as_mut().unwrap().first_revision = Some(Revision(700));
+    let mut store = store(None);
+    store.branch_off().unwrap();
+    record.write_bootstrap_to(&mut store).unwrap();
     let hash = store.view().hash_kv(Revision(0)).unwrap().unwrap();
     assert_eq!((hash.revision, hash.compact_revision), (Revision(700), Revision(700)));
-}
-
-#[test]
-fn a_later_restore_of_any_backup_skips_further() {
-    let at = |restored, seconds: u64| {
-        bootstrap::revision_after_restore(Revision(restored), Duration::from_secs(seconds)).0
-    };
-    let now = 1_800_000_000;
-    for restored in [1, at(1, now - 5), 1 << 50] {
-        assert!(at(restored, now) > restored && at(restored, 0) > restored);
-        assert_eq!(at(restored, now + 1) - at(restored, now), 100_000);
-    }
 }
 
 #[test]
