@@ -10,6 +10,7 @@ mod joining;
 mod plan;
 mod step;
 mod survey;
+mod verdict;
 mod wait;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,10 +22,11 @@ use urd_base::identity::MemberIdentity;
 use urd_base::ids::{ClusterId, MemberId};
 use urd_base::random::SplitMix64;
 
-use self::joining::RunningLog;
+use self::joining::{Entry, RunningLog};
 pub use self::plan::{NewcomerPlan, NewcomerRole};
 pub use self::step::{AdmissionReply, Admitted, NewcomerStep};
-use self::survey::{Survey, Verdict};
+use self::survey::Survey;
+use self::verdict::Verdict;
 pub use self::wait::{Absence, Peer, Wait};
 use super::bootstrap::{Ballot, BootstrapDecision, Vote};
 use super::messages::{AdmissionRequest, AdmissionResponse, BootstrapPeer, RunningMember};
@@ -252,7 +254,7 @@ impl Newcomer {
         }
         match verdict {
             Verdict::Step(step) => step,
-            Verdict::Enter { member, directory, log } => {
+            Verdict::Enter(Entry { member, directory }, log) => {
                 self.record.directory_id = directory;
                 self.enter(member, &log)
             }

@@ -21,7 +21,7 @@ use urd_store::members::{Member, has_run};
 
 use super::plan::{NewcomerPlan, NewcomerRole};
 use super::step::NewcomerStep;
-use super::survey::{Survey, Verdict};
+use super::survey::Survey;
 use super::wait::{Absence, Peer, Wait};
 use crate::admission::bootstrap::BootstrapDecision;
 use crate::admission::handshake_identity::may_be_same_log;
@@ -33,6 +33,12 @@ pub(super) struct RunningLog {
     responders: Vec<(Peer, RunningMember)>,
     /// The responder whose member list counts.
     pub(super) most_advanced: RunningMember,
+}
+
+/// The ids with which a newcomer may enter a log.
+pub(super) struct Entry {
+    pub(super) member: MemberId,
+    pub(super) directory: DirectoryId,
 }
 
 /// What the responders know of a member's directory.
@@ -81,16 +87,16 @@ impl RunningLog {
         initial == self.voters().map(|it| it.id).collect()
     }
 
+    /// Fails with the step to take instead of entering.
     pub(super) fn decide(
-        self,
+        &self,
         survey: &Survey<'_>,
         find_own_id: impl FnOnce(&RunningMember) -> Option<MemberId>,
-    ) -> Verdict {
+    ) -> Result<Entry, NewcomerStep> {
         let Some(own) = self.find_own_member(survey, find_own_id) else {
             // With `--auto-rejoin`, the responders may lag, or the member may be added soon.
-            return self.replace(survey, MemberId(0)).unwrap_or_else(|| {
-                Verdict::Step(NewcomerStep::NotInCluster(Box::new(self.most_advanced)))
-            });
+            let unlisted = || NewcomerStep::NotInCluster(Box::new(self.most_advanced.clone()));
+            return Err(self.replace(survey, MemberId(0)).unwrap_or_else(unlisted));
         };
         let member = MemberId(own.id);
         let this = survey.record.directory_id;
@@ -98,7 +104,7 @@ impl RunningLog {
         let missing = self.missing_voters(survey, own);
         let (directory, is_unanimous) = match known {
             Known::Recorded(it) | Known::AtBootstrap(it) if it == this || this.succeeds(it) => {
-                return Verdict::Enter { member, directory: this, log: Box::new(self) };
+                return Ok(Entry { member, directory: this });
             }
             Known::Nothing | Known::AtBootstrap(_) => (this, missing.is_empty()),
             Known::Recorded(former) if !has_run(own) => {
@@ -106,7 +112,7 @@ impl RunningLog {
                 let is_pair = self.voters().filter(|it| it.id != own.id).count() == 1;
                 (former.successor(), is_pair && missing.is_empty())
             }
-            Known::Recorded(_) | Known::Unidentified => return self.refuse(survey, member),
+            Known::Recorded(_) | Known::Unidentified => return Err(self.refuse(survey, member)),
         };
         // Restored data come with the initial voters, which only a member that has forgotten
         // nothing may still believe in.
@@ -115,38 +121,37 @@ impl RunningLog {
             && survey.record.restored_from.is_some()
             && !self.has_initial_voters(survey.plan)
         {
-            return self.refuse(survey, member);
+            return Err(self.refuse(survey, member));
         }
         if is_unanimous {
             RarePath::UnanimousProof.mark_test_coverage();
-            return Verdict::Enter { member, directory, log: Box::new(self) };
+            return Ok(Entry { member, directory });
         }
         // A log records directories only once it has an id.
         if self.id().is_some() && self.members().any(|it| it.has_leader) {
-            return self.ask_leader(RejoinRequest {
+            return Err(self.ask_leader(RejoinRequest {
                 member: own.id,
                 name: own.name.clone(),
                 peer_urls: own.peer_urls.clone(),
                 directory_id: directory.0,
                 keeps_id: true,
-            });
+            }));
         }
         RarePath::WaitForProof.mark_test_coverage();
-        Wait::Proof { missing, running: self.peers() }.into()
+        Err(NewcomerStep::Wait(Wait::Proof { missing, running: self.peers() }))
     }
 
     /// For an id that this directory cannot take.
-    fn refuse(&self, survey: &Survey<'_>, member: MemberId) -> Verdict {
+    fn refuse(&self, survey: &Survey<'_>, member: MemberId) -> NewcomerStep {
         if survey.record.restored_from.is_some() {
             RarePath::WaitAfterRepeatedRestore.mark_test_coverage();
-            return Wait::RepeatedRestore(self.peers()).into();
+            return NewcomerStep::Wait(Wait::RepeatedRestore(self.peers()));
         }
-        self.replace(survey, member)
-            .unwrap_or(Verdict::Step(NewcomerStep::KnownWithOtherDirectory(member)))
+        self.replace(survey, member).unwrap_or(NewcomerStep::KnownWithOtherDirectory(member))
     }
 
     /// `None` without `--auto-rejoin`, and for restored data, which are tied to their member id.
-    fn replace(&self, survey: &Survey<'_>, member: MemberId) -> Option<Verdict> {
+    fn replace(&self, survey: &Survey<'_>, member: MemberId) -> Option<NewcomerStep> {
         let may_replace = survey.plan.rejoins && survey.record.restored_from.is_none();
         let own = survey.plan.own_initial_member().filter(|_| may_replace)?;
         Some(self.ask_leader(RejoinRequest {
@@ -159,9 +164,9 @@ impl RunningLog {
     }
 
     /// Asks all responders, because the leader is unknown.
-    fn ask_leader(&self, request: RejoinRequest) -> Verdict {
+    fn ask_leader(&self, request: RejoinRequest) -> NewcomerStep {
         let peers = self.responders.iter().map(|(peer, _)| peer.urls.clone()).collect();
-        Verdict::Step(NewcomerStep::Rejoin { peers, request })
+        NewcomerStep::Rejoin { peers, request }
     }
 
     fn known_directory(&self, member: &Member) -> Known {
