@@ -7,7 +7,7 @@ is_cured
 urdctl put cured again >/dev/null
 end_members KILL 0 1 2
 rm -r m1 m2
-up 12
+up 12 --bootstrap-with majority
 eventually are_ready 1 2 || wrong "two of three form no cluster"
 up 0
 finds 1 'different histories' 'm1 refuses m0' 'Delete nothing' 'm1 is serving; keys: 0' 'm0 is not serving; keys: 1'

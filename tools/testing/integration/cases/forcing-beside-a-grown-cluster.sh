@@ -5,7 +5,7 @@
 peer_url() { echo "http://127.0.0.1:$((P + 10 * $1))"; }
 # Adds the member of the first argument through that of the second, and starts it.
 join() {
-    eventually at "$2" member add "m$1" --peer-urls "$(peer_url "$1")" >/dev/null 2>&1 || wrong "member $1 is not added"
+    eventually at "$2" member add "m$1" --learner --auto-promote --peer-urls "$(peer_url "$1")" >/dev/null 2>&1 || wrong "member $1 is not added"
     THREE+=,m$1=$(peer_url "$1")
     start_members "$1" --initial-cluster-state existing --strict-reconfig-check=false
     eventually are_ready "$1" 2>/dev/null || wrong "member $1 does not join: $(last_words "$T/m$1.log")"

@@ -1,7 +1,7 @@
 #!/bin/bash
 # The third initial member starts late, after the two others have moved to other peer URLs.
 . "$(dirname "$0")/preamble.sh"
-start_members 01
+start_members 01 --bootstrap-with majority
 eventually are_ready 0 1 || wrong "no cluster"
 for n in 0 1; do
     url=http://127.0.0.1:$((P + 10 * n + 5))

@@ -11,7 +11,7 @@ start_members 012 "${FLAGS[@]}"
 eventually are_ready 0 1 2 || wrong "the cluster does not start: $(last_words "$T/m0.log")"
 eventually elect 0 || wrong "m0 does not lead"
 end_members TERM 2
-at 0 member add m3 --peer-urls "$NEW" >/dev/null || wrong "the member is not added"
+at 0 member add m3 --learner --auto-promote --peer-urls "$NEW" >/dev/null || wrong "the member is not added"
 start_members 3 "${FLAGS[@]}" --initial-cluster "$THREE,m3=$NEW" --initial-cluster-state existing
 eventually are_ready 3 || wrong "the new member does not start: $(last_words "$T/m3.log")"
 for _ in $(seq 60); do

@@ -13,7 +13,7 @@ restore() {
     done
 }
 has_value() { [ "$(at "$1" get key --print-value-only 2>/dev/null)" = "$2" ]; }
-waits() { logs "$1" "an earlier restore still runs at http://127.0.0.1:$((P + 30))"; }
+waits() { logs "$1" "an earlier restore still runs.* stop .*m3 at http://127.0.0.1:$((P + 30))"; }
 
 serve "${FIRST[@]}"
 eventually at 0 put key saved >/dev/null 2>&1 || wrong "no put"

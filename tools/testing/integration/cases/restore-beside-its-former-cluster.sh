@@ -1,5 +1,6 @@
 #!/bin/bash
 # A cluster that has grown from one member is restored at that member by etcd's tool, while the others still run.
+# It waits for them to stop, and supersedes them if they return.
 . "$(dirname "$0")/preamble.sh"
 export ETCD_STRICT_RECONFIG_CHECK=false
 first=http://127.0.0.1:$P
@@ -19,6 +20,10 @@ THREE=m0=$first
 "${ETCDUTL:-etcdctl}" snapshot restore "$T/backup" --name m0 --data-dir "$T/m0" --initial-cluster "$THREE" \
     --initial-advertise-peer-urls "$first" >/dev/null 2>&1 || wrong "no restore"
 start_members 0
+eventually logs 0 'stop m[12] at .* and m[12] at' || wrong "it does not name the former members: $(last_words "$T/m0.log")"
+end_members TERM 1 2
+eventually are_ready 0 || wrong "it does not start once they have stopped: $(last_words "$T/m0.log")"
+start_members 12
 eventually is_in_state superseded 1 2 || wrong "the former members still serve"
 eventually are_ready 0 && [ "$(at 0 get key --print-value-only)" = saved ] || wrong "no restored data: $(last_words "$T/m0.log")"
 right

@@ -33,7 +33,10 @@ end_members KILL 0 1
 restore 0 a.db
 restore 1 a.db
 start_members 01
+eventually logs 0 'stop m2 at' || wrong "the member of the first restore is not named: $(last_words "$T/m0.log")"
+end_members TERM 2
 eventually reads 0 a || wrong "no second cluster: $(last_words "$T/m0.log")"
+start_members 2
 [ "$(metric 0 urd_history)" != "$first" ] || wrong "two restores have one timeline"
 eventually logs 2 'different histories' || wrong "the member of the first restore does not notice: $(last_words "$T/m2.log")"
 eventually is_in_state outvoted 2 || wrong "the member of the first restore serves beside the second"

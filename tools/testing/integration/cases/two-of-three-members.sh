@@ -1,6 +1,7 @@
 #!/bin/bash
 # A new cluster whose third member has not started yet has all features, and benchmark finds its leader through either member.
 . "$(dirname "$0")/preamble.sh"
+export ETCD_BOOTSTRAP_WITH=majority
 one_of_three 1
 one_of_three 0
 healthy && C=$((C + 10)) healthy || wrong "no cluster: $(last_words "$T/m0.log")"
