@@ -13,6 +13,7 @@
 //! A member that has served clients is replaced under a new id instead.
 
 use std::collections::BTreeSet;
+use std::ops::ControlFlow::{self, Break, Continue};
 
 use urd_base::coverage::RarePath;
 use urd_base::history::{DirectoryId, LogId};
@@ -87,16 +88,16 @@ impl RunningLog {
         initial == self.voters().map(|it| it.id).collect()
     }
 
-    /// Fails with the step to take instead of entering.
+    /// Breaks with the step to take instead of entering.
     pub(super) fn decide(
         &self,
         survey: &Survey<'_>,
         find_own_id: impl FnOnce(&RunningMember) -> Option<MemberId>,
-    ) -> Result<Entry, NewcomerStep> {
+    ) -> ControlFlow<NewcomerStep, Entry> {
         let Some(own) = self.find_own_member(survey, find_own_id) else {
             // With `--auto-rejoin`, the responders may lag, or the member may be added soon.
             let unlisted = || NewcomerStep::NotInCluster(Box::new(self.most_advanced.clone()));
-            return Err(self.replace(survey, MemberId(0)).unwrap_or_else(unlisted));
+            return Break(self.replace(survey, MemberId(0)).unwrap_or_else(unlisted));
         };
         let member = MemberId(own.id);
         let this = survey.record.directory_id;
@@ -104,7 +105,7 @@ impl RunningLog {
         let missing = self.missing_voters(survey, own);
         let (directory, is_unanimous) = match known {
             Known::Recorded(it) | Known::AtBootstrap(it) if it == this || this.succeeds(it) => {
-                return Ok(Entry { member, directory: this });
+                return Continue(Entry { member, directory: this });
             }
             Known::Nothing | Known::AtBootstrap(_) => (this, missing.is_empty()),
             Known::Recorded(former) if !has_run(own) => {
@@ -112,7 +113,7 @@ impl RunningLog {
                 let is_pair = self.voters().filter(|it| it.id != own.id).count() == 1;
                 (former.successor(), is_pair && missing.is_empty())
             }
-            Known::Recorded(_) | Known::Unidentified => return Err(self.refuse(survey, member)),
+            Known::Recorded(_) | Known::Unidentified => return Break(self.refuse(survey, member)),
         };
         // Restored data come with the initial voters, which only a member that has forgotten
         // nothing may still believe in.
@@ -121,15 +122,15 @@ impl RunningLog {
             && survey.record.restored_from.is_some()
             && !self.has_initial_voters(survey.plan)
         {
-            return Err(self.refuse(survey, member));
+            return Break(self.refuse(survey, member));
         }
         if is_unanimous {
             RarePath::UnanimousProof.mark_test_coverage();
-            return Ok(Entry { member, directory });
+            return Continue(Entry { member, directory });
         }
         // A log records directories only once it has an id.
         if self.id().is_some() && self.members().any(|it| it.has_leader) {
-            return Err(self.ask_leader(RejoinRequest {
+            return Break(self.ask_leader(RejoinRequest {
                 member: own.id,
                 name: own.name.clone(),
                 peer_urls: own.peer_urls.clone(),
@@ -138,7 +139,7 @@ impl RunningLog {
             }));
         }
         RarePath::WaitForProof.mark_test_coverage();
-        Err(NewcomerStep::Wait(Wait::Proof { missing, running: self.peers() }))
+        Break(NewcomerStep::Wait(Wait::Proof { missing, running: self.peers() }))
     }
 
     /// For an id that this directory cannot take.

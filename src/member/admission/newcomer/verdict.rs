@@ -1,5 +1,7 @@
 //! Decides what a newcomer does after a [`Survey`].
 
+use std::ops::ControlFlow;
+
 use urd_base::coverage::RarePath;
 use urd_base::identity::BootstrapWith;
 use urd_base::ids::MemberId;
@@ -42,8 +44,8 @@ impl Survey<'_> {
             }
             return match RunningLog::among(fitting) {
                 Ok(log) => match log.decide(self, find_own_id) {
-                    Ok(entry) => Verdict::Enter(entry, Box::new(log)),
-                    Err(step) => Verdict::Step(step),
+                    ControlFlow::Continue(entry) => Verdict::Enter(entry, Box::new(log)),
+                    ControlFlow::Break(step) => Verdict::Step(step),
                 },
                 Err(wait) => wait.into(),
             };

@@ -15,8 +15,8 @@ member --listen-metrics-urls "$M" --discovery-token token --discovery-endpoints 
 is_starting "during the discovery"
 stop
 
-one_of_three 0
+one_of_three 0 --bootstrap-with majority
 is_starting "without a majority"
-one_of_three 1
+one_of_three 1 --bootstrap-with majority
 eventually has_status readyz 200 || wrong "it does not become ready with a majority"
 curl -s "$M/metrics" | grep -x 'etcd_server_has_leader 1' >/dev/null || wrong "the metrics have no leader"
