@@ -5,8 +5,6 @@
 //! all take too many bytes. After the bound has shrunk, each request removes only a few more
 //! events, so that none takes long.
 
-use std::time::Duration;
-
 use prost::Message;
 use urd_base::limits;
 use urd_engine::{Checked, Engine};
@@ -16,8 +14,6 @@ use super::event::{EventAction, EventNode, V2Event};
 use super::keys;
 use super::meta::V2Meta;
 use super::path::{V2Path, is_hidden_below};
-use crate::gaps::number_after_recovery;
-use crate::keys::V2_NUMBERS_KEY;
 use crate::table_scan::TableScan;
 use crate::view::View;
 
@@ -78,18 +74,6 @@ pub(super) fn append_event(
     engine.insert(&key, &record)?;
     v2_meta.event_bytes = v2_meta.event_bytes.saturating_add((key.len() + record.len()) as u64);
     evict_old_events(engine, v2_meta, events_max.clamp(1, limits::V2_HISTORY_EVENTS_MAX))
-}
-
-/// Raises the index above those that a history which a recovery has lost may have used, and evicts
-/// all events. A watcher that resumes at any former index then reads the keys again.
-pub(crate) fn skip_lost_indexes(
-    engine: &mut Engine,
-    v2_meta: &mut V2Meta,
-    now: Duration,
-) -> Checked<()> {
-    let index = number_after_recovery(v2_meta.index.cast_signed(), now).cast_unsigned();
-    *v2_meta = V2Meta { index, first_event_index: index + 1, event_bytes: 0, ..*v2_meta };
-    engine.remove_range(&keys::history(0), V2_NUMBERS_KEY)
 }
 
 fn evict_old_events(engine: &mut Engine, v2_meta: &mut V2Meta, events_max: u64) -> Checked<()> {

@@ -10,11 +10,15 @@
 //!
 //! All big-endian. Without a record, nothing has been written yet.
 
+use std::time::Duration;
+
 use bytes::{Buf, BufMut};
 use urd_base::limits::NUMBER_MAX;
-use urd_engine::EngineReader;
+use urd_engine::{Checked, Engine, EngineReader};
 
+use super::keys;
 use crate::fault::StoreFault;
+use crate::gaps::number_after_recovery;
 use crate::keys::V2_NUMBERS_KEY;
 
 const COUNTS: usize = 13;
@@ -160,4 +164,16 @@ impl V2Meta {
             && (1..=v2_meta.index + 1).contains(&v2_meta.first_event_index);
         is_valid.then_some(v2_meta)
     }
+}
+
+/// Raises the index above those that a history which a recovery has lost may have used, and evicts
+/// all events. A watcher that resumes at any former index then reads the keys again.
+pub(crate) fn skip_lost_indexes(
+    engine: &mut Engine,
+    v2_meta: &mut V2Meta,
+    now: Duration,
+) -> Checked<()> {
+    let index = number_after_recovery(v2_meta.index.cast_signed(), now).cast_unsigned();
+    *v2_meta = V2Meta { index, first_event_index: index + 1, event_bytes: 0, ..*v2_meta };
+    engine.remove_range(&keys::history(0), V2_NUMBERS_KEY)
 }

@@ -46,6 +46,5 @@ pub use request::{Expiry, V2Request, WriteAction};
 
 pub(super) use apply::V2Progress;
 pub(super) use check::{check, is_valid_record};
-pub(super) use history::skip_lost_indexes;
-pub(super) use meta::V2Meta;
+pub(super) use meta::{V2Meta, skip_lost_indexes};
 pub(super) use prefetch::{prefetch, prefetch_expiry};

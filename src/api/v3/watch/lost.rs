@@ -5,25 +5,14 @@
 //! its own clients. So such a watcher waits like any other that starts in the future, until the
 //! store has passed the gap.
 
-use std::rc::Rc;
-use std::time::Duration;
-
-use bytes::Bytes;
-use prost::Message;
 use urd_base::ids::Revision;
-use urd_rpc::reply::response_to;
 use urd_store::View;
-use urd_store::command::CommandKind;
 use urd_store::gaps::Gap;
-use urd_store::history::Identify;
 
 use super::groups::WatcherId;
 use super::hub::WatchHub;
 use super::outbox::Dropped;
 use super::stream::{ProgressNotification, Watcher};
-use crate::node::LogAccess;
-
-const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 /// What a hub knows of the store's newest gap.
 #[derive(Debug, Default)]
@@ -34,8 +23,8 @@ pub(super) struct GapState {
     /// The end of the last gap whose watchers were ended.
     passed_until: Revision,
     /// Whether a watcher waits for the store to pass the gap.
-    has_waiter: bool,
-    is_proposing: bool,
+    pub(super) has_waiter: bool,
+    pub(super) is_proposing: bool,
 }
 
 impl WatchHub {
@@ -98,25 +87,4 @@ impl WatchHub {
         self.end_as_compacted(watcher_id, resume_revision);
         self.finish_ending(stream, &dropped);
     }
-}
-
-/// Has the store pass its gap, if a watcher of this shard waits for that.
-pub(super) fn pass_gap_for_waiters<N: LogAccess>(node: &Rc<N>) {
-    {
-        let state = &mut node.state().watchers.borrow_mut().gap_state;
-        if !state.has_waiter || std::mem::replace(&mut state.is_proposing, true) {
-            return;
-        }
-    }
-    node.spawn_with(|node| async move {
-        let message = Bytes::from(Identify::passing_gap().encode_to_vec());
-        while !node.is_draining() && node.published().view.may_pass_gap() {
-            let passed = response_to(|reply| node.propose(CommandKind::Identify, &message, reply));
-            if passed.await.is_ok() {
-                break;
-            }
-            node.sleep(RETRY_PAUSE).await;
-        }
-        node.state().watchers.borrow_mut().gap_state.is_proposing = false;
-    });
 }

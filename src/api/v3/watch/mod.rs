@@ -30,19 +30,23 @@ use std::convert::Infallible;
 use std::future::poll_fn;
 use std::rc::Rc;
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_lite::future::{BoxedLocal, or};
+use prost::Message;
 use urd_base::error::{Rejected, Unavailable};
 use urd_proto::etcdserverpb::watch_request::RequestUnion;
 use urd_proto::etcdserverpb::{WatchCreateRequest, WatchRequest};
 use urd_rpc::call::Credentials;
 use urd_rpc::fair::Share;
 use urd_rpc::method::Method;
-use urd_rpc::reply::{Reply, ReplyStream};
+use urd_rpc::reply::{Reply, ReplyStream, response_to};
 use urd_rpc::status::{Code, Status};
 use urd_store::View;
 use urd_store::auth::Caller;
+use urd_store::command::CommandKind;
+use urd_store::history::Identify;
 
 pub use self::events::Outgoing;
 use self::hub::WatchOutput;
@@ -66,6 +70,7 @@ const REQUESTS_PER_PASS: usize = 64;
 const BYTES_PER_EXTRA_REQUEST: usize = 16 * 1024;
 /// Among the shard's large reads, the sweep counts as a connection of its own.
 const SWEEP_SHARE: Share = Share { user: None, connection: u64::MAX };
+const GAP_RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 pub fn watch<N: LeaderAccess + WatchAccess>(
     node: &Rc<N>,
@@ -228,7 +233,7 @@ impl<N: LogAccess + WatchAccess> StreamTask<N> {
                     let message = message?;
                     request_weight += 1 + message.len() / BYTES_PER_EXTRA_REQUEST;
                     handle_request(&self.node, self.stream_id, &self.credentials, &message)?;
-                    lost::pass_gap_for_waiters(&self.node);
+                    pass_gap_for_waiters(&self.node);
                 }
                 Poll::Ready(None) => self.is_input_closed = true,
                 Poll::Pending => break,
@@ -357,6 +362,27 @@ fn handle_request<N: Tasks + WatchAccess>(
         None => {}
     }
     Ok(())
+}
+
+/// Has the store pass its gap, if a [`lost`] watcher of this shard waits for that.
+fn pass_gap_for_waiters<N: LogAccess>(node: &Rc<N>) {
+    {
+        let state = &mut node.state().watchers.borrow_mut().gap_state;
+        if !state.has_waiter || std::mem::replace(&mut state.is_proposing, true) {
+            return;
+        }
+    }
+    node.spawn_with(|node| async move {
+        let message = Bytes::from(Identify::passing_gap().encode_to_vec());
+        while !node.is_draining() && node.published().view.may_pass_gap() {
+            let passed = response_to(|reply| node.propose(CommandKind::Identify, &message, reply));
+            if passed.await.is_ok() {
+                break;
+            }
+            node.sleep(GAP_RETRY_PAUSE).await;
+        }
+        node.state().watchers.borrow_mut().gap_state.is_proposing = false;
+    });
 }
 
 /// Checks that the client may watch the requested keys, and returns the user that will own the
