@@ -503,6 +503,24 @@ fn the_second_of_two_voters_repeats_its_join_without_a_leader() {
 }
 
 #[test]
+fn two_voters_do_not_start_over_in_turn() {
+    let step_beside = |first_directory| {
+        let other = changed(running(2, &[(1, 7)]), |it| {
+            it.members.truncate(2);
+            it.bootstrap = Some(super::bootstrap::BootstrapDecision {
+                log: LOG,
+                restored_from: None,
+                first_revision: None,
+                directory_ids: [(MemberId(2), DirectoryId(first_directory))].into(),
+            });
+        });
+        step_after(&mut newcomer(1, 10, false), [other, silent()])
+    };
+    assert!(matches!(step_beside(2), NewcomerStep::Admitted(_)));
+    assert!(matches!(step_beside(5), NewcomerStep::Wait(Wait::Proof { .. })));
+}
+
+#[test]
 fn an_abandoned_directory_is_refused_by_those_who_know_its_successor() {
     let (old, new) = (u64::MAX, DirectoryId(u64::MAX).successor().successor().0);
     for (peer, known, presented, agrees) in

@@ -8,7 +8,8 @@
 //!   the voters has every committed entry without M, and no earlier election can still succeed.
 //! - **Unanimous.** Every other voter has responded, and none has met another directory of M. A
 //!   member records a peer's directory before it accepts its messages, so no quorum has included M.
-//!   If there is only one other voter, it does not matter what it has met: it was in every quorum.
+//!   If there is only one other voter, it does not matter what it has met: it was in every quorum,
+//!   unless it has just started over itself.
 //!
 //! A member that has served clients is replaced under a new id instead.
 
@@ -110,7 +111,8 @@ impl RunningLog {
             Known::Nothing | Known::AtBootstrap(_) => (this, missing.is_empty()),
             Known::Recorded(former) if !has_run(own) => {
                 RarePath::RepeatedJoin.mark_test_coverage();
-                let is_pair = self.voters().filter(|it| it.id != own.id).count() == 1;
+                let others: Vec<_> = self.voters().filter(|it| it.id != own.id).collect();
+                let is_pair = matches!(others[..], [other] if !self.has_just_started_over(other));
                 (former.successor(), is_pair && missing.is_empty())
             }
             Known::Recorded(_) | Known::Unidentified => return Break(self.refuse(survey, member)),
@@ -140,6 +142,14 @@ impl RunningLog {
         }
         RarePath::WaitForProof.mark_test_coverage();
         Break(NewcomerStep::Wait(Wait::Proof { missing, running: self.peers() }))
+    }
+
+    /// Whether `voter` is on another directory than at the bootstrap, and has not served since. It
+    /// may still lack everything, including the entries that show who else has served.
+    fn has_just_started_over(&self, voter: &Member) -> bool {
+        let first = self.bootstrap().and_then(|it| it.directory_ids.get(&MemberId(voter.id)));
+        let present = self.known_directory(voter);
+        !has_run(voter) && first.is_some_and(|first| present != Known::Recorded(*first))
     }
 
     /// For an id that this directory cannot take.
