@@ -276,6 +276,7 @@ impl SimulatedMember {
                     learners_max: 1,
                     source: self.source.clone(),
                     now,
+                    epoch: now,
                 };
                 match Process::new(start, driver, entries, rng) {
                     Ok(process) => {

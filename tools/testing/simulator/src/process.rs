@@ -122,6 +122,8 @@ pub(super) struct ProcessStart<'a> {
     /// `--migrate-from`.
     pub(super) source: Option<SourceClient>,
     pub(super) now: Instant,
+    /// When the machine's wall clock was at its first value.
+    pub(super) epoch: Instant,
 }
 
 impl Process {
@@ -141,6 +143,7 @@ impl Process {
             learners_max,
             source,
             now,
+            epoch,
         } = start;
         let published = Published {
             view: driver.publish(),
@@ -169,6 +172,7 @@ impl Process {
             rng.u64(..),
             now,
         );
+        world.begun = epoch;
         world.prepared_at += Duration::from_micros(settings.startup * u64::from(starts_slowly));
         let of_member = member_settings(id, settings, sites, understands, rng.usize(1..=6));
         // Two standbys must draw different owners for their switches.

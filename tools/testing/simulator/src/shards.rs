@@ -27,7 +27,7 @@ use urd_member::{MemberEvent, MemberSettings, ShardRequest, ShardResponse};
 use urd_proto::etcdserverpb::{HashKvResponse, Member as Record, RangeRequest};
 use urd_rpc::{Method, Status};
 use urd_store::auth::ROOT;
-use urd_store::command::{BatchBuilder, Command, MemberAdd};
+use urd_store::command::{BatchBuilder, Command};
 use urd_store::has_writes;
 use urd_wal::disk::memory::MemoryDisk;
 
@@ -269,7 +269,7 @@ impl Shards {
         });
     }
 
-    fn propose_for(&mut self, requester: Requester, command: &Command) {
+    fn propose_for(&mut self, requester: Requester, command: &Command) -> ClientEnd {
         let client = ClientEnd::default();
         let (kind, message) = calls::encode(command);
         let reply = client.reply(self.first());
@@ -277,7 +277,8 @@ impl Shards {
             Command::Put(_) | Command::Txn(_) => self.first().propose_write(kind, &message, reply),
             _ => self.first().propose(kind, &message, reply),
         }
-        self.shards[0].calls.push((requester, client));
+        self.shards[0].calls.push((requester, client.clone()));
+        client
     }
 
     /// Proposes a request of the member itself.
@@ -285,13 +286,16 @@ impl Shards {
         self.propose_for(Requester::Nobody, command);
     }
 
-    /// The leader itself replaces a member that rejoins.
-    pub(super) fn replace_member(&mut self, add: MemberAdd) {
-        let mut batch = BatchBuilder::default();
-        batch.append_command(&Command::MemberAdd(add));
+    /// The leader proposes the change that a newcomer has asked for. The returned end has the outcome.
+    pub(super) fn propose_rejoin(&mut self, command: &Command) -> ClientEnd {
+        if let Command::Identify(_) = command {
+            return self.propose_for(Requester::Nobody, command);
+        }
         let client = ClientEnd::default();
-        self.first().reconfigure(batch.finish(), client.reply(self.first()));
-        self.shards[0].calls.push((Requester::Nobody, client));
+        let batch = BatchBuilder::of_command(command).finish();
+        self.first().reconfigure(batch, client.reply(self.first()));
+        self.shards[0].calls.push((Requester::Nobody, client.clone()));
+        client
     }
 
     /// A member publishes its name once it can.

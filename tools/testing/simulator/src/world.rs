@@ -116,7 +116,8 @@ pub(super) struct SimulatedWorld {
     /// The member's monotonic clock.
     pub(super) now: Cell<Instant>,
     /// When its process began.
-    begun: Instant,
+    /// When the wall clock was at its first value.
+    pub(super) begun: Instant,
     /// Until then, the process admits no clients.
     pub(super) prepared_at: Instant,
     pub(super) effects: RefCell<Effects>,

@@ -5,18 +5,29 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use bytes::Bytes;
-use urd_base::history::{Origin, Timeline};
+use urd_base::history::{ClusterHistory, Origin, Timeline};
 use urd_base::ids::Revision;
 use urd_store::View;
+
+use super::timelines::{Beginning, Timelines};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Check {
     /// A member and the leader that it follows have the same keys at each revision that both have.
     Agreement,
-    /// A linearizable read has each write that its timeline has acknowledged. An empty cluster
-    /// replaces one with writes only after a majority of the disks was lost, and with
-    /// `--auto-rejoin` only after all were.
+    /// A linearizable read has each write that its timeline has acknowledged.
     Durability,
+    /// No cluster serves that was bootstrapped while an initial member may have had data, unless a
+    /// majority was restored, or `--bootstrap-with=majority` allows it.
+    Bootstrap,
+    /// No cluster serves that was forced by a flag that had already been used.
+    Force,
+    /// No revision is acknowledged for two different writes of one origin.
+    Revisions,
+    /// A watcher that resumes at its revision gets every later write, or "compacted".
+    Watch,
+    /// A compare with a `mod_revision` succeeds only against the write that the client has seen.
+    Compare,
     /// The keys that a directory has had at a revision stay in it.
     LastCopy,
     /// No member fails, and all are ready in the end.
@@ -35,17 +46,32 @@ pub enum Bug {
     IgnoreNonces,
     /// Members record no disks, so an empty disk votes under a former id.
     ForgetDisks,
-    /// With `--auto-rejoin`, a majority of empty founders does not wait for the others.
+    /// A majority of empty members does not wait for the others, although nobody has allowed that.
     TrustSilence,
+    /// A newcomer overlooks the voters that are down, and so takes its id without a proof.
+    SkipProof,
+    /// `--force-new-cluster` acts at every start.
+    ForceAgain,
+    /// The wall clocks stand still, so two recoveries use the same revisions.
+    ReuseRevisions,
+    /// Likewise, and a watcher resumes at one of these revisions.
+    SkipEvents,
+    /// Likewise, and a client compares with one of these revisions.
+    MatchLostWrite,
 }
 
 impl Bug {
-    pub const ALL: [Self; 5] = [
+    pub const ALL: [Self; 10] = [
         Self::FollowAnyLeader,
         Self::InstallAnySnapshot,
         Self::IgnoreNonces,
         Self::ForgetDisks,
         Self::TrustSilence,
+        Self::SkipProof,
+        Self::ForceAgain,
+        Self::ReuseRevisions,
+        Self::SkipEvents,
+        Self::MatchLostWrite,
     ];
 
     #[must_use]
@@ -53,8 +79,17 @@ impl Bug {
         match self {
             Self::FollowAnyLeader | Self::IgnoreNonces => Check::Agreement,
             Self::InstallAnySnapshot => Check::LastCopy,
-            Self::ForgetDisks | Self::TrustSilence => Check::Durability,
+            Self::ForgetDisks | Self::SkipProof => Check::Durability,
+            Self::TrustSilence => Check::Bootstrap,
+            Self::ForceAgain => Check::Force,
+            Self::ReuseRevisions => Check::Revisions,
+            Self::SkipEvents => Check::Watch,
+            Self::MatchLostWrite => Check::Compare,
         }
+    }
+
+    pub(super) fn stops_clocks(self) -> bool {
+        matches!(self, Self::ReuseRevisions | Self::SkipEvents | Self::MatchLostWrite)
     }
 }
 
@@ -76,25 +111,14 @@ pub(super) type Hashes = BTreeMap<i64, u32>;
 pub(super) struct DisasterChecks {
     /// The bug for which faults and checks are chosen. It stays in the run that leaves the bug out.
     pub(super) target: Option<Bug>,
-    acknowledged: BTreeMap<Timeline, Vec<Bytes>>,
-    /// Timelines in which an empty disk took an id while no member that knew the former disk could
-    /// be reached.
-    unknowable: BTreeSet<Timeline>,
-    origins: BTreeSet<Origin>,
-    /// A further origin is not a violation, because too many disks were lost at once or an operator
-    /// has started over.
-    pub(super) may_begin_anew: bool,
+    pub(super) timelines: Timelines,
+    /// The timeline that has acknowledged each revision, and the value that was written.
+    revisions: BTreeMap<(Origin, i64), (Timeline, Bytes)>,
 }
 
 impl DisasterChecks {
     pub(super) fn new(target: Option<Bug>) -> Self {
-        Self {
-            target,
-            acknowledged: BTreeMap::new(),
-            unknowable: BTreeSet::new(),
-            origins: BTreeSet::new(),
-            may_begin_anew: false,
-        }
+        Self { target, timelines: Timelines::default(), revisions: BTreeMap::new() }
     }
 
     /// Fails, unless a planted bug must be found by another check.
@@ -105,43 +129,59 @@ impl DisasterChecks {
         Err(Violation { check, text })
     }
 
-    pub(super) fn excuse(&mut self, timeline: Timeline) {
-        self.unknowable.insert(timeline);
-    }
-
-    pub(super) fn acknowledge(&mut self, view: &View, key: Bytes) -> Result<(), Violation> {
-        let Some(history) = view.members().history() else {
-            return self
-                .fail(Check::Durability, "a cluster without a history takes writes".to_owned());
-        };
-        self.acknowledged.entry(history.timeline).or_default().push(key);
-        if self.origins.insert(history.origin) && self.origins.len() > 1 && !self.may_begin_anew {
-            return self.fail(
-                Check::Durability,
-                "an empty cluster has replaced one that has data".to_owned(),
-            );
+    /// A client has got a response that a quorum of `timeline` has confirmed.
+    pub(super) fn serve(&mut self, timeline: Timeline, now: u64) -> Result<(), Violation> {
+        self.timelines.serve(timeline, now);
+        match self.timelines.get(timeline).beginning {
+            Beginning::Justified => Ok(()),
+            Beginning::BesideData => self.fail(
+                Check::Bootstrap,
+                "a new cluster serves in place of one with data".to_owned(),
+            ),
+            Beginning::LeftoverForce => {
+                self.fail(Check::Force, "a cluster serves that nobody has asked for".to_owned())
+            }
         }
-        Ok(())
     }
 
-    /// The number of writes that a read must see, if it begins now at a member with `view`.
-    pub(super) fn acknowledged(&self, view: &View) -> Option<(Timeline, usize)> {
-        let timeline = view.members().history()?.timeline;
-        Some((timeline, self.acknowledged.get(&timeline)?.len()))
+    /// A write of `value`, which no other write has, was acknowledged with `revision`.
+    pub(super) fn acknowledge(
+        &mut self,
+        history: &ClusterHistory,
+        revision: i64,
+        value: Bytes,
+    ) -> Result<(), Violation> {
+        let timeline = history.timeline;
+        match self.revisions.insert((history.origin, revision), (timeline, value.clone())) {
+            Some((first, _))
+                if first == timeline && self.timelines.get(timeline).set_back_to.is_some() =>
+            {
+                Ok(())
+            }
+            Some((_, other)) => self.fail(
+                Check::Revisions,
+                format!("revision {revision} is acknowledged for {other:?} and for {value:?}"),
+            ),
+            None => Ok(()),
+        }
     }
 
+    /// A linearizable read that began at step `sent_at` has `found` these keys.
     pub(super) fn read(
         &self,
         timeline: Timeline,
-        expected: usize,
+        sent_at: u64,
         found: &BTreeSet<Bytes>,
     ) -> Result<(), Violation> {
-        let mut keys = self.acknowledged.get(&timeline).into_iter().flatten().take(expected);
-        match keys.find(|key| !found.contains(*key)) {
-            Some(key) if !self.unknowable.contains(&timeline) => {
-                self.fail(Check::Durability, format!("a linearizable read lacks {key:?}"))
-            }
-            _ => Ok(()),
+        let record = self.timelines.get(timeline);
+        let end = record.set_back_to.map_or(sent_at, |to| to.min(sent_at));
+        let mut expected = record.writes.iter().take_while(|(at, _)| *at < end);
+        match expected.find(|(_, key)| !found.contains(key)) {
+            Some((at, key)) => self.fail(
+                Check::Durability,
+                format!("a linearizable read lacks {key:?}, which was acknowledged at step {at}"),
+            ),
+            None => Ok(()),
         }
     }
 

@@ -1,20 +1,22 @@
 //! A data directory, and the steps of the server that open it.
 
-use std::collections::BTreeSet;
-
 use raft::eraftpb::HardState;
-use urd_base::history::DirectoryId;
+use urd_base::history::{DirectoryId, Timeline};
 use urd_base::identity::MemberIdentity;
 use urd_base::ids::{Index, MemberId};
+use urd_formats::etcd::bolt::read::Database;
+use urd_formats::etcd::{history, restore};
 use urd_member::admission::DirectoryIdentity;
 use urd_member::raft::replay::ApplyObserver;
 use urd_member::raft::{DriverOptions, Flow, entry};
+use urd_start::bootstrap;
 use urd_store::Store;
 use urd_store::members::Member;
 use urd_wal::Log;
 use urd_wal::disk::memory::MemoryDisk;
 
 use super::checks::Hashes;
+use super::flags::{ForceRequest, MachineFlags};
 use crate::member::drive;
 use crate::process::MemberDriver;
 use crate::settings::{BLOCK, SEGMENT_BYTES_MIN, Settings};
@@ -29,14 +31,26 @@ pub(crate) struct Membership {
     pub(crate) is_bootstrap_peer: bool,
 }
 
+impl Membership {
+    pub(super) fn initial(flags: &MachineFlags, machine: usize) -> Self {
+        let members = flags.initial_members().iter().map(bootstrap::to_member_message).collect();
+        Self { identity: flags.identity(machine), members, is_bootstrap_peer: true }
+    }
+}
+
 pub(crate) struct MachineDirectory {
     pub(crate) disk: MemoryDisk,
     /// The file `disk`.
     pub(crate) record: Option<DirectoryIdentity>,
     pub(crate) membership: Option<Membership>,
-    /// For the checks: the keys that this directory has had, and the members that it has met.
+    /// The marker by which `--force-new-cluster` acts once.
+    pub(super) has_force_marker: bool,
+    /// For the checks: the keys that this directory has had.
     pub(super) hashes: Hashes,
-    pub(super) met: BTreeSet<MemberId>,
+    /// For the checks: the flag with which this directory's member has last run.
+    pub(super) ran_with: Option<ForceRequest>,
+    /// For the checks: the directory lacks what its member has done since this step.
+    pub(super) outdated_since: Option<u64>,
     /// The directory is a copy, whose original may have gone on.
     pub(crate) is_copy: bool,
 }
@@ -48,7 +62,9 @@ impl MachineDirectory {
             record: None,
             membership: None,
             hashes: Hashes::new(),
-            met: BTreeSet::new(),
+            has_force_marker: false,
+            ran_with: None,
+            outdated_since: None,
             is_copy: false,
         }
     }
@@ -59,18 +75,24 @@ impl MachineDirectory {
             record: self.record.clone(),
             membership: self.membership.clone(),
             hashes: self.hashes.clone(),
-            met: self.met.clone(),
+            has_force_marker: self.has_force_marker,
+            ran_with: self.ran_with,
+            outdated_since: self.outdated_since,
             is_copy: true,
         }
     }
 
-    /// The directory that a restore makes of `store`, whose files are on `disk`.
+    /// The directory that `urdutl snapshot restore` makes of `backup` for `machine`.
     pub(super) fn restored(
-        mut store: Store,
-        disk: MemoryDisk,
-        membership: Membership,
+        backup: &Database,
+        flags: &MachineFlags,
+        machine: usize,
         random: u64,
     ) -> Self {
+        let membership = Membership::initial(flags, machine);
+        let disk = MemoryDisk::new(BLOCK);
+        let mut store = restore::build(backup, 0, |_| Ok(())).expect("the backup is sound");
+        history::restore(backup, &mut store).expect("the backup is sound");
         store.begin_cluster(&membership.members).expect("the files are sound");
         let record = DirectoryIdentity::of_restored(DirectoryId::from_random(random), &store)
             .expect("the files are sound");
@@ -95,6 +117,32 @@ impl MachineDirectory {
     /// Whether the directory belongs to a log, or has restored data.
     pub(crate) fn has_data(&self) -> bool {
         self.membership.is_some()
+    }
+
+    /// Whether it has restored data, whose cluster has yet to be bootstrapped.
+    pub(super) fn is_restored(&self) -> bool {
+        self.record.as_ref().is_some_and(|record| record.restored_from.is_some())
+    }
+
+    /// Whether there is anything to force. A joiner has nothing until it gets its snapshot.
+    pub(super) fn has_store(&self) -> bool {
+        let has_snapshot = || {
+            let opened = drive(&self.disk, urd_engine::open(&self.disk));
+            let engine = opened.expect("the disk has power").expect("the files are sound");
+            !Store::open(engine).expect("the files are sound").members().is_empty()
+        };
+        self.membership.as_ref().is_some_and(|it| it.is_bootstrap_peer || has_snapshot())
+    }
+
+    /// The timeline to which the directory belongs, or for whose bootstrap it has voted, and its
+    /// member id there.
+    pub(super) fn place(&self) -> Option<(Timeline, MemberId)> {
+        let record = self.record.as_ref()?;
+        if let (Some(log), Some(membership)) = (record.log, &self.membership) {
+            return Some((log.timeline, membership.identity.member));
+        }
+        let vote = record.bootstrap_vote.as_ref()?;
+        Some((vote.accepted.as_ref()?.1.log.timeline, vote.identity.member))
     }
 
     /// Opens the store and the log, as a start does after its admission.

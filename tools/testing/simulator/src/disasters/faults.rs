@@ -1,69 +1,157 @@
 //! The disasters, and the smaller faults between them.
 
-use urd_base::ids::{Index, Term};
-use urd_member::admission::NewcomerRole;
-use urd_proto::etcdserverpb::{PutRequest, RangeRequest};
-use urd_start::bootstrap;
-use urd_store::command::{Batch, BatchBuilder, Command};
-use urd_store::{Store, View};
+use std::collections::BTreeSet;
+use std::rc::Rc;
+
+use urd_formats::etcd::bolt::read::Database;
+use urd_formats::etcd::export;
 
 use super::checks::Bug;
-use super::directory::{MachineDirectory, Membership};
-use super::site::{DisasterSite, TICK};
+use super::directory::MachineDirectory;
+use super::flags::{ForceRequest, MachineFlags, initial_member};
+use super::site::{DetachedDirectory, DisasterSite, MachineState, TICK};
 
 /// One in this many steps has a fault.
 const ODDS: u32 = 25;
+/// A machine that starts late stays down for up to this many steps.
+const LATE: u64 = 150 * TICK;
 
-pub(super) fn inject(site: &mut DisasterSite) {
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Fault {
+    Kill,
+    PowerFailure,
+    Isolate,
+    Cut,
+    LoseDisk,
+    LoseDiskInPowerFailure,
+    /// The machines that are down start, and another goes down for long.
+    Relieve,
+    /// The machines that are down start, and all others go down for long. The one that was admitted
+    /// last loses its disk, since the fewest know it.
+    ChangeShift,
+    LoseDisks,
+    ReturnDisk,
+    /// After a power failure, some machines start before their volumes are mounted.
+    Unmount,
+    Copy,
+    RollBack,
+    ForceCopy,
+    ForceSurvivor,
+    Restore,
+    /// All machines lose their disks, and get `--restore-from`, which stays set.
+    RestoreByFlag,
+    Grow,
+    Shrink,
+    /// All machines get an `--initial-cluster` with the present machines.
+    UpdateFlags,
+}
+
+/// Draws the faults of a run. Each is listed as often as it is likely. If machines take turns, the
+/// first one begins with a rest.
+pub(super) fn choose(site: &mut DisasterSite) -> Vec<Fault> {
+    use Fault::*;
+    let mut faults = vec![Kill, Kill, PowerFailure, Isolate, Cut];
+    let single_losses = [LoseDisk, LoseDisk, LoseDiskInPowerFailure];
+    match site.checks.target {
+        // These seeds check the recovery without an operator.
+        None if site.rng.u32(..5) == 0 => faults.extend(single_losses),
+        // With few kinds of disasters, a run repeats each of them, and combines them in more ways.
+        None => {
+            let groups: [&[Fault]; 11] = [
+                &single_losses,
+                &[Relieve, Relieve, Relieve, ChangeShift, ChangeShift, ChangeShift],
+                &[LoseDisks, ReturnDisk],
+                &[Unmount, Unmount],
+                &[Copy, RollBack],
+                &[Copy, ForceCopy],
+                &[ForceSurvivor],
+                &[Restore, Restore, Restore],
+                &[RestoreByFlag],
+                &[Grow, Grow, Shrink],
+                &[Grow, UpdateFlags],
+            ];
+            let odds = site.rng.u32(2..5);
+            faults.extend(groups.into_iter().filter(|_| site.rng.u32(..odds) == 0).flatten());
+        }
+        Some(Bug::IgnoreNonces) => faults.extend([Copy, Copy, RollBack, RollBack]),
+        Some(Bug::FollowAnyLeader | Bug::InstallAnySnapshot) => {
+            faults.extend([LoseDisks, LoseDisks, ReturnDisk, ReturnDisk, Restore]);
+        }
+        Some(Bug::ForgetDisks) => faults.extend(single_losses),
+        Some(Bug::TrustSilence) => faults.push(Unmount),
+        Some(Bug::SkipProof) => faults = vec![Kill, Relieve, ChangeShift],
+        Some(Bug::ForceAgain) => faults.push(ForceSurvivor),
+        Some(Bug::ReuseRevisions | Bug::SkipEvents | Bug::MatchLostWrite) => {
+            faults = vec![Kill, Isolate, Restore];
+        }
+    }
+    if faults.contains(&Relieve) {
+        start_late(site, 0);
+    }
+    faults
+}
+
+pub(super) fn inject(site: &mut DisasterSite, faults: &[Fault]) {
+    mount_volumes(site, site.now);
     if site.rng.u32(..ODDS) > 0 {
         return;
     }
-    let count = site.machines.len();
-    let machine = site.rng.usize(..count);
-    let mut some = Vec::new();
-    for machine in 0..count {
-        if site.rng.bool() {
-            some.push(machine);
-        }
+    let wanted = site.wanted();
+    let machine = site.rng.choice(&wanted).copied().expect("a machine is wanted");
+    let some: BTreeSet<usize> = wanted.iter().copied().filter(|_| site.rng.bool()).collect();
+    let fault = faults[site.rng.usize(..faults.len())];
+    if let Some(history) = &mut site.history {
+        history.lines.push(format!("{}: {fault:?} of {machine} or {some:?}", site.now));
     }
-    // Most seeds have no disaster beyond single lost disks, so that their recovery without an
-    // operator is checked.
-    let is_mild = site.checks.target.is_none() && !site.manifest.settings.seed.is_multiple_of(2);
-    match site.rng.u32(..if is_mild { 12 } else { 23 }) {
-        0..=2 => kill(site, machine),
-        3 => kill_all(site),
-        4 | 5 => {
-            let until = site.now + site.rng.u64(..40 * TICK);
-            for other in 0..count {
-                site.links.cut(machine, other, until);
-            }
+    let until = site.now + site.rng.u64(..40 * TICK);
+    match fault {
+        Fault::Kill => kill(site, machine),
+        Fault::PowerFailure => kill_all(site),
+        Fault::Isolate => {
+            (0..site.machines.len()).for_each(|other| site.links.cut(machine, other, until));
         }
-        6 => {
-            let until = site.now + site.rng.u64(..40 * TICK);
-            site.links.cut(machine, site.rng.usize(..count), until);
-        }
-        7..=9 => lose_disk(site, machine),
-        10 | 11 => {
+        Fault::Cut => site.links.cut(machine, site.rng.usize(..site.machines.len()), until),
+        Fault::LoseDisk => lose_disk(site, machine),
+        Fault::LoseDiskInPowerFailure => {
             kill_all(site);
             lose_disk(site, machine);
         }
-        12 | 13 => {
-            kill_all(site);
-            for machine in some {
-                lose_disk(site, machine);
+        Fault::Relieve => take_turns(site, |other| other == machine),
+        Fault::ChangeShift => {
+            let running = wanted.iter().filter(|it| site.machines[**it].process().is_some());
+            let youngest = running.max_by_key(|it| site.machines[**it].without_log_at);
+            take_turns(site, |_| true);
+            if let Some(&youngest) = youngest {
+                lose_disk(site, youngest);
             }
         }
-        14 | 15 => return_disk(site),
-        16 | 20 => {
-            site.copies = site.machines.iter().map(|it| it.directory.copy()).enumerate().collect()
+        Fault::LoseDisks => {
+            kill_all(site);
+            some.into_iter().for_each(|machine| lose_disk(site, machine));
         }
-        21 | 22 if matches!(site.checks.target, None | Some(Bug::IgnoreNonces)) => {
-            roll_back(site, &some)
+        Fault::ReturnDisk if site.detached.is_empty() => {}
+        Fault::ReturnDisk => {
+            let detached = site.detached.swap_remove(site.rng.usize(..site.detached.len()));
+            return_disk(site, detached);
         }
-        17 if site.checks.target.is_none() => force_copy(site),
-        18 if site.checks.target.is_none() => restore(site, machine, some),
-        19 if site.checks.target.is_none() => restore(site, machine, (0..count).collect()),
-        _ => {}
+        Fault::Unmount => {
+            kill_all(site);
+            some.into_iter().for_each(|machine| unmount(site, machine));
+        }
+        Fault::Copy => copy_directories(site),
+        Fault::RollBack => roll_back(site, &some),
+        Fault::ForceCopy => force_copy(site),
+        Fault::ForceSurvivor => force_survivor(site, machine),
+        Fault::Restore => restore(site, machine, &some),
+        Fault::RestoreByFlag => restore_by_flag(site, machine),
+        Fault::Grow => grow(site),
+        Fault::Shrink if wanted.len() == 1 => {}
+        Fault::Shrink => {
+            site.count("retired machines");
+            site.needs_operator = true;
+            site.machines[machine].is_wanted = false;
+        }
+        Fault::UpdateFlags => update_flags(site),
     }
 }
 
@@ -79,123 +167,206 @@ fn kill(site: &mut DisasterSite, machine: usize) {
     site.kill(machine, steps);
 }
 
-/// Kills the process of a machine, and gives it `directory`. Returns the former one.
-pub(super) fn exchange(
-    site: &mut DisasterSite,
-    machine: usize,
-    directory: MachineDirectory,
-) -> MachineDirectory {
+fn start_late(site: &mut DisasterSite, machine: usize) {
+    site.count("late starts");
+    let steps = site.rng.u64(LATE / 4..LATE);
+    site.kill(machine, steps);
+}
+
+fn take_turns(site: &mut DisasterSite, goes_down: impl Fn(usize) -> bool) {
+    for machine in site.wanted() {
+        if matches!(site.machines[machine].state, MachineState::Down(_)) {
+            site.kill(machine, 1);
+        } else if goes_down(machine) {
+            start_late(site, machine);
+        }
+    }
+}
+
+/// Kills the process of a machine, and gives it `directory`. The former one may return later.
+pub(super) fn exchange(site: &mut DisasterSite, machine: usize, directory: MachineDirectory) {
     kill(site, machine);
-    let former = std::mem::replace(&mut site.machines[machine].directory, directory);
-    let count = site.machines.len();
-    let empty = site.machines.iter().filter(|machine| !machine.directory.has_data()).count();
-    site.checks.may_begin_anew |=
-        empty >= if site.manifest.rejoins { count } else { count / 2 + 1 };
-    former
+    let directory = std::mem::replace(&mut site.machines[machine].directory, directory);
+    site.detached.push(DetachedDirectory { machine, directory, since: site.now, until: None });
 }
 
 fn lose_disk(site: &mut DisasterSite, machine: usize) {
     site.count("lost disks");
     // The cluster repairs itself only if this is its one loss: all the others are voters with their
     // data.
-    let count = site.machines.len();
-    let is_whole = |other: &usize| {
-        let other = &site.machines[*other];
-        let is_voter =
-            |view: &View| other.id().is_some_and(|id| view.members().conf().0.contains(&id.0));
-        let views = site.machines.iter().filter_map(|machine| Some(&machine.process()?.view));
-        let is_bootstrap_peer = |id| site.manifest.bootstrap_peers.iter().any(|peer| peer.id == id);
-        other.id().is_some_and(|id| is_bootstrap_peer(id.0))
-            || views.max_by_key(|view| view.applied()).is_some_and(is_voter)
+    let wanted = site.wanted();
+    let views = site.machines.iter().filter_map(|machine| Some(&machine.process()?.view));
+    let voters = views.max_by_key(|view| view.applied()).map(|view| view.members().conf().0);
+    let is_whole = |other: usize| {
+        site.machines[other].id().is_some_and(|id| {
+            id.0 == initial_member(other).id
+                || voters.as_ref().is_some_and(|voters| voters.contains(&id.0))
+        })
     };
-    let whole = (0..count).filter(|other| *other != machine).filter(is_whole).count();
-    site.needs_operator |= whole + 1 < count || count < 3;
-    let lost = exchange(site, machine, MachineDirectory::empty());
-    site.detached.push((machine, lost));
+    let are_others_whole = wanted.iter().all(|other| *other == machine || is_whole(*other));
+    site.needs_operator |= !are_others_whole || wanted.len() < 3;
+    exchange(site, machine, MachineDirectory::empty());
 }
 
-/// A disk that seemed lost is there again, in place of whatever its machine has now.
-fn return_disk(site: &mut DisasterSite) {
-    if site.detached.is_empty() {
-        return;
-    }
+fn unmount(site: &mut DisasterSite, machine: usize) {
+    site.count("unmounted volumes");
+    site.needs_operator = true;
+    exchange(site, machine, MachineDirectory::empty());
+    let until = site.now + site.rng.u64(..LATE);
+    site.detached.last_mut().expect("a directory was detached").until = Some(until);
+}
+
+/// Mounts the volumes that are due by `step`.
+pub(super) fn mount_volumes(site: &mut DisasterSite, step: u64) {
+    let is_due = |it: &mut DetachedDirectory| it.until.is_some_and(|until| until <= step);
+    let due: Vec<_> = site.detached.extract_if(.., is_due).collect();
+    due.into_iter().for_each(|detached| return_disk(site, detached));
+}
+
+/// A directory is there again, in place of whatever its machine has now.
+fn return_disk(site: &mut DisasterSite, detached: DetachedDirectory) {
+    let DetachedDirectory { machine, mut directory, since, .. } = detached;
     site.count("returned disks");
     site.needs_operator = true;
-    let (machine, directory) = site.detached.swap_remove(site.rng.usize(..site.detached.len()));
-    let other = exchange(site, machine, directory);
-    site.detached.push((machine, other));
+    if let (Some((timeline, member)), Some(record)) = (directory.place(), &directory.record)
+        && let Some(last) = site.checks.timelines.get(timeline).directories.get(&member)
+        && *last != record.directory_id
+    {
+        site.count("returned disks whose id another has taken");
+        directory.outdated_since.get_or_insert(since);
+    }
+    exchange(site, machine, directory);
+}
+
+fn copy_directories(site: &mut DisasterSite) {
+    let copy = |machine: usize| {
+        let mut copy = site.machines[machine].directory.copy();
+        // A copy that belongs to no log is like any new directory.
+        if copy.record.is_some() {
+            copy.outdated_since.get_or_insert(site.now);
+        }
+        (machine, copy)
+    };
+    site.copies = site.wanted().into_iter().map(copy).collect();
 }
 
 /// All machines go down, and `machines` come back with old copies of their directories.
-fn roll_back(site: &mut DisasterSite, machines: &[usize]) {
+fn roll_back(site: &mut DisasterSite, machines: &BTreeSet<usize>) {
     let copies: Vec<_> =
         site.copies.extract_if(.., |(machine, _)| machines.contains(machine)).collect();
     for (machine, copy) in copies {
         site.count("old copies");
         site.needs_operator = true;
-        site.checks.may_begin_anew = true;
         kill_all(site);
         exchange(site, machine, copy);
     }
 }
 
-/// An operator starts an old copy of a directory with `--force-new-cluster`. The other machines may
-/// go on running.
+/// An operator starts `machine` with `--force-new-cluster`.
+pub(super) fn force(site: &mut DisasterSite, machine: usize) {
+    site.needs_operator = true;
+    site.kill(machine, TICK);
+    let request = ForceRequest { number: site.rng.u64(..), is_left: site.rng.bool() };
+    let machine = &mut site.machines[machine];
+    machine.flags.force = Some(request);
+    // To force a directory again, the manual says to start it once without the flag.
+    machine.directory.has_force_marker = false;
+    machine.is_wanted = true;
+}
+
+/// The other machines may go on running.
 fn force_copy(site: &mut DisasterSite) {
     let Some((machine, copy)) = site.copies.pop() else { return };
-    if copy.hashes.range(2..).next().is_none() {
-        return;
-    }
     site.count("forced copies");
-    site.needs_operator = true;
-    site.checks.may_begin_anew = true;
-    let former = exchange(site, machine, copy);
-    site.detached.push((machine, former));
-    site.machines[machine].forces = true;
+    exchange(site, machine, copy);
+    force(site, machine);
 }
 
-/// An operator takes a backup at the machine `source`, and restores it on `targets`.
-fn restore(site: &mut DisasterSite, source: usize, targets: Vec<usize>) {
-    let Some(view) = site.machines[source].process().map(|process| process.view.clone()) else {
+/// The other machines lose their disks, or are only down for long.
+fn force_survivor(site: &mut DisasterSite, survivor: usize) {
+    if !site.machines[survivor].directory.has_data() {
         return;
-    };
+    }
+    site.count("forced survivors");
+    let are_lost = site.rng.u32(..4) > 0;
+    for other in site.wanted().into_iter().filter(|other| *other != survivor) {
+        if are_lost {
+            lose_disk(site, other);
+        } else {
+            start_late(site, other);
+        }
+    }
+    force(site, survivor);
+}
+
+/// The last backup, or at times a new one from the member on `source`.
+fn backup(site: &mut DisasterSite, source: usize) -> Option<Rc<Database>> {
+    if site.backup.is_some() && site.rng.u32(..4) > 0 {
+        site.count("backups that were restored again");
+    } else if let Some(process) = site.machines[source].process()
+        && process.view.members().history().is_some()
+    {
+        let bytes = export::to_bytes(process.view.clone()).expect("the files are sound");
+        site.backup = Some(Rc::new(Database::from_bytes(bytes).expect("an export is sound")));
+    }
+    site.backup.clone()
+}
+
+/// An operator restores a backup on `some` or all of the initial members, and may stop the other
+/// machines first.
+fn restore(site: &mut DisasterSite, source: usize, some: &BTreeSet<usize>) {
+    let Some(backup) = backup(site, source) else { return };
     site.needs_operator = true;
-    site.checks.may_begin_anew = true;
-    for machine in targets {
-        let members =
-            site.manifest.bootstrap_peers.iter().map(bootstrap::to_member_message).collect();
-        let membership = Membership {
-            identity: site.manifest.identity(machine),
-            members,
-            is_bootstrap_peer: true,
-        };
-        let disk = MachineDirectory::empty().disk;
-        let restored =
-            MachineDirectory::restored(store_of(&view), disk, membership, site.rng.u64(..));
-        let former = exchange(site, machine, restored);
-        site.detached.push((machine, former));
-        site.machines[machine].role = NewcomerRole::BootstrapPeer;
-        site.machines[machine].forces = false;
+    let initial_cluster = &site.manifest.initial_cluster;
+    let targets = if site.rng.bool() { initial_cluster.clone() } else { some & initial_cluster };
+    if site.rng.bool() {
+        (&site.wanted() - &targets).into_iter().for_each(|other| start_late(site, other));
+    }
+    targets.into_iter().for_each(|machine| restore_at(site, machine, &backup));
+}
+
+pub(super) fn restore_at(site: &mut DisasterSite, machine: usize, backup: &Database) {
+    let flags = &mut site.machines[machine].flags;
+    flags.initial_cluster = site.manifest.initial_cluster.clone();
+    flags.joins = false;
+    let restored = MachineDirectory::restored(backup, flags, machine, site.rng.u64(..));
+    exchange(site, machine, restored);
+    site.machines[machine].is_wanted = true;
+}
+
+fn restore_by_flag(site: &mut DisasterSite, source: usize) {
+    let Some(backup) = backup(site, source) else { return };
+    site.needs_operator = true;
+    let initial_cluster = site.manifest.initial_cluster.clone();
+    let flags = MachineFlags { initial_cluster, restore_from: Some(backup), ..Default::default() };
+    for &machine in &flags.initial_cluster {
+        exchange(site, machine, MachineDirectory::empty());
+        site.machines[machine].flags = flags.clone();
+        site.machines[machine].is_wanted = true;
     }
 }
 
-/// A store with the keys and the history of `view`.
-fn store_of(view: &View) -> Store {
-    let all = bytes::Bytes::from_static(&[0]);
-    let range = RangeRequest { key: all.clone(), range_end: all, ..RangeRequest::default() };
-    let mut pairs =
-        view.range(&range).expect("the files are sound").map(|found| found.kvs).unwrap_or_default();
-    pairs.sort_by_key(|pair| pair.mod_revision);
-    let mut puts = BatchBuilder::default();
-    for pair in pairs {
-        puts.append_command(&Command::Put(PutRequest { key: pair.key, ..PutRequest::default() }));
+/// A further machine starts. The operator adds its member later, and changes no other's flags.
+fn grow(site: &mut DisasterSite) {
+    let mut initial_cluster = site.wanted();
+    let spare: Vec<_> =
+        (0..site.machines.len()).filter(|it| !initial_cluster.contains(it)).collect();
+    let Some(machine) = site.rng.choice(spare) else { return };
+    site.count("added machines");
+    site.needs_operator = true;
+    initial_cluster.insert(machine);
+    exchange(site, machine, MachineDirectory::empty());
+    site.machines[machine].flags =
+        MachineFlags { initial_cluster, joins: true, ..Default::default() };
+    site.machines[machine].is_wanted = true;
+}
+
+fn update_flags(site: &mut DisasterSite) {
+    site.needs_operator = true;
+    site.manifest.initial_cluster = site.wanted();
+    let joins = site.rng.bool();
+    for machine in site.wanted() {
+        site.machines[machine].flags.initial_cluster = site.wanted();
+        site.machines[machine].flags.joins = joins;
     }
-    let mut store = Store::new();
-    store
-        .apply(Index(1), Term(1), &Batch::decode(puts.finish()).expect("a batch of puts"))
-        .expect("the files are sound");
-    if let Some(history) = view.members().history() {
-        store.restore_history(history).expect("the files are sound");
-    }
-    store
 }

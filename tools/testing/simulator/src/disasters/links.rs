@@ -7,7 +7,7 @@ use urd_member::admission::{HandshakeIdentity, IdentityMismatch, TermNonces};
 
 use super::checks::{Bug, Check, Violation};
 use super::network::{Packet, Transit};
-use super::site::{DisasterSite, Machine};
+use super::site::{DisasterSite, Machine, TICK};
 use crate::world::{Effects, SentSnapshot};
 
 /// The identity that a machine's member presents, without the parts that the planted bug ignores.
@@ -24,7 +24,7 @@ pub(super) fn handshake_identity(machine: &Machine, bug: Option<Bug>) -> Option<
             HandshakeIdentity { log: identity.log, ..HandshakeIdentity::default() }
         }
         Some(Bug::IgnoreNonces) => HandshakeIdentity { nonces: TermNonces::default(), ..identity },
-        Some(Bug::TrustSilence) | None => identity,
+        _ => identity,
     })
 }
 
@@ -119,7 +119,6 @@ fn connect(site: &mut DisasterSite, transit: &Transit) -> Option<usize> {
         .record
         .as_mut()?
         .record_peer_disk(sender, &transit.handshake_identity);
-    site.machines[to].directory.met.insert(sender);
     if present.check(sender, own, &own_identity).is_ok() {
         site.machines[from].directory.record.as_mut()?.record_peer_disk(own, &own_identity);
     }
@@ -128,8 +127,10 @@ fn connect(site: &mut DisasterSite, transit: &Transit) -> Option<usize> {
 
 fn arrive(site: &mut DisasterSite, to: usize, transit: Transit) -> Result<(), Violation> {
     let Transit { from, sender, handshake_identity, .. } = transit;
+    // Hashes are slow, and a difference lasts, so some of the heartbeats are enough.
     if let Packet::Message(message, _) = &transit.packet
         && message.get_msg_type() == MessageType::MsgHeartbeat
+        && site.now % (4 * TICK) < TICK
         && let (Some(leader), Some(follower)) =
             (site.machines[from].process(), site.machines[to].process())
         && leader.leads()

@@ -1,9 +1,8 @@
 //! The links between machines, and the packets on them.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use raft::eraftpb::Message;
-use urd_base::history::Timeline;
 use urd_base::ids::MemberId;
 use urd_member::admission::HandshakeIdentity;
 
@@ -32,8 +31,6 @@ pub(super) struct MachineLinks {
     cut: BTreeMap<(usize, usize), u64>,
     /// Each member that has ever run, in any history: its machine follows from its id.
     pub(super) machines: BTreeMap<MemberId, usize>,
-    /// Each id that has run in a timeline.
-    pub(super) used: BTreeSet<(Timeline, MemberId)>,
 }
 
 impl MachineLinks {

@@ -1,4 +1,4 @@
-//! The machines of one manifest, and their clock.
+//! The machines, their clients, and their clock.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -6,18 +6,21 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use fastrand::Rng;
-use urd_base::history::Timeline;
-use urd_base::identity::{InitialMember, MemberIdentity, cluster_id, member_id};
+use urd_base::history::ClusterHistory;
 use urd_base::ids::MemberId;
+use urd_formats::etcd::bolt::read::Database;
 use urd_member::PeerEvent;
-use urd_member::admission::{AdmissionReply, Newcomer, NewcomerRole, NewcomerStep};
+use urd_member::admission::{AdmissionReply, Newcomer, NewcomerStep, RunningMember};
 use urd_wal::disk::memory::Survival;
 
 use super::checks::{Bug, DisasterChecks};
 use super::directory::MachineDirectory;
+use super::flags::{CommonFlags, MachineFlags};
 use super::history::DisasterLog;
 use super::network::MachineLinks;
+use super::watchers::CachingWatcher;
 use crate::calls::CallId;
+use crate::connection::ClientEnd;
 use crate::job::SimulatedJob;
 use crate::process::Process;
 use crate::scale::Scale;
@@ -31,6 +34,9 @@ pub type DisasterCounts = BTreeMap<&'static str, u64>;
 /// Steps in a heartbeat interval.
 pub(super) const TICK: u64 = 2;
 
+/// Machines beyond the first `--initial-cluster`, with which the cluster can grow.
+const SPARE_MACHINES: usize = 2;
+
 pub(super) enum MachineState {
     /// The process starts at this step.
     Down(u64),
@@ -43,8 +49,15 @@ pub(super) struct StartingMachine {
     pub(super) step: NewcomerStep,
     /// The replies to the request of `step`. Each peer is asked at a separate step.
     pub(super) replies: BTreeMap<usize, AdmissionReply>,
-    /// The members that the running peers of this attempt have met.
-    pub(super) met: BTreeSet<MemberId>,
+    /// What running members have announced since the last request ended, by their machines.
+    pub(super) announcements: BTreeMap<usize, RunningMember>,
+    /// The `--initial-cluster` of this process, or of the restore that has made its directory.
+    pub(super) initial_cluster: BTreeSet<usize>,
+    pub(super) since: u64,
+    /// The machines that its last warning tells the operator to stop.
+    pub(super) asks_to_stop: Option<Vec<usize>>,
+    /// The leader's proposal for the request of `step`, and the step at which the newcomer gives up.
+    pub(super) proposal: Option<(ClientEnd, u64)>,
 }
 
 pub(super) struct RunningMachine {
@@ -57,23 +70,59 @@ pub(super) struct RunningMachine {
 }
 
 pub(super) enum SentCall {
+    /// A put of a new key, which is also its value.
     Put(Bytes),
-    /// A read, which must see this many writes of a timeline.
-    Read(Option<(Timeline, usize)>),
+    Swap {
+        client: usize,
+        seen: Option<SeenVersion>,
+        value: Bytes,
+    },
+    Read {
+        sent_at: u64,
+    },
+}
+
+/// The version of a key that a compare-and-swap client has last seen.
+#[derive(Clone)]
+pub(super) struct SeenVersion {
+    pub(super) mod_revision: i64,
+    pub(super) value: Bytes,
+    pub(super) history: ClusterHistory,
+}
+
+/// A directory that is not on its machine.
+pub(super) struct DetachedDirectory {
+    pub(super) machine: usize,
+    pub(super) directory: MachineDirectory,
+    pub(super) since: u64,
+    /// The step at which it is mounted again. `None` if it seems lost.
+    pub(super) until: Option<u64>,
 }
 
 pub(super) struct Machine {
     pub(super) directory: MachineDirectory,
     pub(super) state: MachineState,
-    /// `--initial-cluster-state`.
-    pub(super) role: NewcomerRole,
-    /// The next start has `--force-new-cluster`.
-    pub(super) forces: bool,
+    pub(super) flags: MachineFlags,
+    /// The operator wants it in the cluster. Otherwise its process is not started again.
+    pub(super) is_wanted: bool,
+    /// For the checks: the last step at which its directory belonged to no log.
+    pub(super) without_log_at: u64,
+    /// For the checks: the last step at which it had a restored directory.
+    pub(super) restored_at: Option<u64>,
     /// The last startup failed because the cluster knows this member by another directory id.
     pub(super) refused_as: Option<MemberId>,
 }
 
 impl Machine {
+    pub(super) fn observe_directory(&mut self, now: u64) {
+        if self.directory.is_restored() {
+            self.restored_at = Some(now);
+        }
+        if self.directory.is_restored() || !self.directory.has_data() {
+            self.without_log_at = now;
+        }
+    }
+
     pub(super) fn process(&self) -> Option<&Process> {
         match &self.state {
             MachineState::Running(running) => Some(&running.process),
@@ -90,18 +139,26 @@ impl Machine {
 
     pub(super) fn describe(&self) -> String {
         match &self.state {
+            MachineState::Down(_) if !self.is_wanted => "off".to_owned(),
             MachineState::Down(_) => format!("down, refused as {:?}", self.refused_as),
-            MachineState::Starting(starting) => format!("starting: {:?}", starting.step),
+            MachineState::Starting(starting) => format!(
+                "starting with {:?}, {}: {:?}",
+                starting.initial_cluster,
+                if self.directory.is_restored() { "restored" } else { "empty" },
+                starting.step
+            ),
             MachineState::Running(running) => {
                 let view = &running.process.view;
                 let node = running.process.driver().node();
                 format!(
-                    "{:?} in term {}, led by {:?}, has applied {} of {}, with {:?}",
+                    "{:?} of {:?} in term {}, led by {:?}, has applied {} of {}, at revision {}, with {:?}",
                     self.id(),
+                    self.directory.place().map(|(timeline, _)| timeline),
                     node.term(),
                     node.leader(),
                     view.applied(),
                     node.last_index(),
+                    view.revision(),
                     view.members().conf()
                 )
             }
@@ -110,27 +167,6 @@ impl Machine {
 
     pub(super) fn id(&self) -> Option<MemberId> {
         Some(self.directory.membership.as_ref()?.identity.member)
-    }
-}
-
-/// The flags that all machines share.
-pub(super) struct CommonFlags {
-    /// In the order of the machines.
-    pub(super) bootstrap_peers: Vec<InitialMember>,
-    pub(super) rejoins: bool,
-    pub(super) settings: Rc<Settings>,
-    pub(super) sites: Rc<Sites>,
-}
-
-impl CommonFlags {
-    pub(super) fn identity(&self, machine: usize) -> MemberIdentity {
-        let ids: Vec<MemberId> =
-            self.bootstrap_peers.iter().map(|peer| MemberId(peer.id)).collect();
-        MemberIdentity { member: ids[machine], cluster: cluster_id(&ids) }
-    }
-
-    pub(super) fn machine_at(&self, urls: &[String]) -> Option<usize> {
-        self.bootstrap_peers.iter().position(|peer| peer.peer_urls == urls)
     }
 }
 
@@ -149,10 +185,15 @@ pub(super) struct DisasterSite {
     pub(super) needs_operator: bool,
     /// A member has started on an old copy, so a leader may find that it lacks entries.
     pub(super) has_old_copies: bool,
-    /// Directories that are not on their machines, each with its machine: lost disks as they were,
-    /// and older copies.
-    pub(super) detached: Vec<(usize, MachineDirectory)>,
+    pub(super) has_writers: bool,
+    pub(super) watchers: [CachingWatcher; 2],
+    /// The compare-and-swap clients.
+    pub(super) swappers: [Option<SeenVersion>; 3],
+    pub(super) detached: Vec<DetachedDirectory>,
+    /// Old copies of directories, each with its machine.
     pub(super) copies: Vec<(usize, MachineDirectory)>,
+    /// The last backup, which may be restored any number of times.
+    pub(super) backup: Option<Rc<Database>>,
     pub(super) counts: DisasterCounts,
     /// Kept only on request.
     pub(super) history: Option<DisasterLog>,
@@ -174,31 +215,27 @@ impl DisasterSite {
             scale: Scale::default(),
             ..Settings::of(seed, None)
         };
-        let count = if bug.is_some() { 3 } else { [1, 2, 3, 3, 3, 3, 5, 5][rng.usize(..8)] };
-        let bootstrap_peer = |machine: usize| {
-            let peer_urls = vec![format!("http://127.0.0.1:{}", 2380 + machine)];
-            InitialMember { id: member_id(&peer_urls, "token").0, name: String::new(), peer_urls }
-        };
-        let rejoins = match bug {
-            None => rng.bool(),
-            Some(bug) => bug == Bug::TrustSilence,
-        };
+        let count = if bug.is_some() { 3 } else { [1, 2, 3, 3, 3, 3, 3, 5][rng.usize(..8)] };
         let manifest = CommonFlags {
-            bootstrap_peers: (0..count).map(bootstrap_peer).collect(),
-            rejoins,
+            initial_cluster: (0..count).collect(),
+            rejoins: bug.is_none() && rng.bool(),
+            bootstraps_with_majority: bug.map_or(rng.u32(..3) == 0, |it| it == Bug::SkipProof),
             settings: Rc::new(settings),
             sites: Rc::new(Sites::new(&Odds::new(), seed)),
         };
         let spread = rng.choice([1, 10, 100]).unwrap_or(1);
-        let machine = |_| Machine {
+        let initial_cluster = manifest.initial_cluster.clone();
+        let machine = |nth| Machine {
             directory: MachineDirectory::empty(),
             state: MachineState::Down(rng.u64(..spread)),
-            role: NewcomerRole::BootstrapPeer,
-            forces: false,
+            flags: MachineFlags { initial_cluster: initial_cluster.clone(), ..Default::default() },
+            is_wanted: nth < count,
+            without_log_at: 0,
+            restored_at: None,
             refused_as: None,
         };
         Self {
-            machines: (0..count).map(machine).collect(),
+            machines: (0..count + SPARE_MACHINES).map(machine).collect(),
             manifest,
             links: MachineLinks::default(),
             checks: DisasterChecks::new(bug),
@@ -209,6 +246,10 @@ impl DisasterSite {
             is_calm: false,
             needs_operator: false,
             has_old_copies: false,
+            has_writers: true,
+            watchers: Default::default(),
+            swappers: Default::default(),
+            backup: None,
             detached: Vec::new(),
             copies: Vec::new(),
             counts: DisasterCounts::new(),
@@ -227,6 +268,19 @@ impl DisasterSite {
         }
     }
 
+    pub(super) fn wanted(&self) -> BTreeSet<usize> {
+        (0..self.machines.len()).filter(|machine| self.machines[*machine].is_wanted).collect()
+    }
+
+    /// When the wall clock of `machine` was at its first value. The clocks differ by parts of a step,
+    /// because real machines never act in the same microsecond.
+    pub(super) fn epoch(&self, machine: usize) -> Instant {
+        if self.bug.is_some_and(Bug::stops_clocks) {
+            return self.clock() + Duration::from_secs(3600);
+        }
+        self.begun - Duration::from_millis(7) * u32::try_from(machine).unwrap_or(0)
+    }
+
     pub(super) fn elapsed(&self) -> Duration {
         Duration::from_micros(self.now * self.manifest.settings.tick / TICK)
     }
@@ -238,6 +292,7 @@ impl DisasterSite {
     /// Ends the process of a machine, with or without a loss of power. It starts again after
     /// `steps`.
     pub(super) fn kill(&mut self, machine: usize, steps: u64) {
+        self.watchers.iter_mut().for_each(|watcher| watcher.disconnect_from(machine));
         let Machine { directory, state, .. } = &mut self.machines[machine];
         if let MachineState::Running(running) =
             std::mem::replace(state, MachineState::Down(self.now + steps))

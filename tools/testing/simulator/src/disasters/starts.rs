@@ -1,27 +1,25 @@
 //! A machine's startup: runs its [`Newcomer`], persists the same state in the same order as the
 //! server, and opens the directory.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
 use urd_base::history::DirectoryId;
-use urd_base::ids::MemberId;
+use urd_base::identity::BootstrapWith;
 use urd_base::version::SUPPORTED_VERSIONS;
-use urd_member::admission::rejoin::{RejoinChange, RejoinLeader, RejoinRequest};
 use urd_member::admission::{
-    AdmissionRequest, AdmissionResponse, Admitted, BootstrapWith, DirectoryIdentity, Newcomer,
-    NewcomerPlan, NewcomerRole, NewcomerStep, RunningMember, TermNonces,
+    AdmissionRequest, Admitted, DirectoryIdentity, Newcomer, NewcomerPlan, NewcomerRole,
+    NewcomerStep, RunningMember, TermNonces, Wait,
 };
 use urd_member::repair::RestartFacts;
-use urd_start::admission_io::wire;
-use urd_start::bootstrap;
-use urd_store::command::Command;
 
 use super::checks::{Bug, Check, Violation};
-use super::directory::Membership;
-use super::links;
+use super::directory::{MachineDirectory, Membership};
+use super::flags::{self, MachineFlags};
+use super::requests;
 use super::site::{self, DisasterSite, MachineState, StartingMachine, TICK};
+use super::timelines::Beginning;
 use crate::member::drive;
 use crate::process::{Process, ProcessStart};
 use crate::restarter::SimulatedRestarter;
@@ -30,37 +28,61 @@ use crate::restarter::SimulatedRestarter;
 const KILL_ODDS: u32 = 60;
 
 pub(super) fn begin(site: &mut DisasterSite, machine: usize) -> Result<(), Violation> {
-    let random = site.rng.u64(..);
     let own = &site.machines[machine];
-    let stored = own.directory.record.clone();
-    let (record, role) = match stored {
-        Some(restored) if restored.restored_from.is_some() && !own.forces => {
-            (restored, NewcomerRole::BootstrapPeer)
-        }
-        _ if own.directory.has_data() => return open(site, machine),
-        stored => {
-            (DirectoryIdentity::of_first_start(stored, DirectoryId::from_random(random)), own.role)
-        }
+    let directory = &own.directory;
+    let is_spent = directory.has_force_marker && site.bug != Some(Bug::ForceAgain);
+    let forces = own.flags.force.is_some() && !is_spent && directory.has_store();
+    if directory.has_data() && (forces || !directory.is_restored()) {
+        return open(site, machine, forces);
+    }
+    let role = match &own.flags {
+        _ if directory.is_restored() => NewcomerRole::BootstrapPeer,
+        MachineFlags { joins: true, .. } => NewcomerRole::Joiner,
+        MachineFlags { restore_from: Some(_), .. } => NewcomerRole::Restorer,
+        _ => NewcomerRole::BootstrapPeer,
     };
+    become_newcomer(site, machine, role);
+    Ok(())
+}
+
+fn become_newcomer(site: &mut DisasterSite, machine: usize, role: NewcomerRole) {
+    let directory_id = DirectoryId::from_random(site.rng.u64(..));
+    let own = &site.machines[machine];
+    let mut flags = own.flags.clone();
+    let record = match (own.directory.record.clone(), &own.directory.membership) {
+        (Some(restored), Some(membership)) => {
+            let urls = membership.members.iter().map(|member| &member.peer_urls);
+            flags.initial_cluster = urls.map(|urls| flags::machine_at(urls)).collect();
+            restored
+        }
+        _ if role == NewcomerRole::Restorer => DirectoryIdentity::new(directory_id),
+        (stored, _) => DirectoryIdentity::of_first_start(stored, directory_id),
+    };
+    let has_skipped_restore =
+        flags.restore_from.is_some() && role != NewcomerRole::Restorer && !own.directory.has_data();
+    let accepts_majority =
+        site.manifest.bootstraps_with_majority || site.bug == Some(Bug::TrustSilence);
     let plan = NewcomerPlan {
-        identity: site.manifest.identity(machine),
-        bootstrap_peers: site.manifest.bootstrap_peers.clone(),
+        identity: flags.identity(machine),
+        bootstrap_peers: flags.initial_members(),
         role,
-        bootstrap_with: match site.bug {
-            Some(Bug::TrustSilence) => BootstrapWith::Majority,
-            _ => BootstrapWith::All,
-        },
+        bootstrap_with: if accepts_majority { BootstrapWith::Majority } else { BootstrapWith::All },
         rejoins: site.manifest.rejoins,
-        expects_data: false,
+        expects_data: has_skipped_restore,
         patience: Duration::from_micros(3 * site.manifest.settings.tick),
     };
     let mut newcomer = Newcomer::new(plan, record, site.rng.u64(..));
-    let step = newcomer.begin();
-    let starting =
-        StartingMachine { newcomer, step, replies: BTreeMap::new(), met: BTreeSet::new() };
+    let starting = StartingMachine {
+        step: newcomer.begin(),
+        newcomer,
+        replies: BTreeMap::new(),
+        announcements: BTreeMap::new(),
+        initial_cluster: flags.initial_cluster,
+        since: site.now,
+        asks_to_stop: None,
+        proposal: None,
+    };
     site.machines[machine].state = MachineState::Starting(Box::new(starting));
-    site.machines[machine].forces = false;
-    Ok(())
 }
 
 /// Kills the process now and then.
@@ -84,133 +106,87 @@ pub(super) fn advance(site: &mut DisasterSite, machine: usize) -> Result<(), Vio
     else {
         return Ok(());
     };
+    requests::announce(site, machine, &mut starting);
     match starting.step.clone() {
         NewcomerStep::Ask { peers, request } => {
             if request != AdmissionRequest::Status {
                 site.machines[machine].directory.record = Some(starting.newcomer.record().clone());
             }
-            ask(site, machine, &mut starting, &peers, &request);
+            requests::ask(site, machine, &mut starting, &peers, &request);
+            if let NewcomerStep::Ask {
+                request: AdmissionRequest::Accept { bootstrap, .. }, ..
+            } = &starting.step
+            {
+                let beginning = judge_bootstrap(site, &starting);
+                site.checks.timelines.begin(bootstrap.log.timeline, beginning, site.now);
+            }
         }
         NewcomerStep::Rejoin { peers, request } => {
             site.machines[machine].directory.record = Some(starting.newcomer.record().clone());
-            for urls in peers {
-                let peer = site.manifest.machine_at(&urls);
-                if let Some(peer) = peer {
-                    ask_leader(site, machine, peer, &request);
-                }
-            }
-            starting.step = starting.newcomer.begin();
+            requests::rejoin(site, machine, &mut starting, &peers, &request);
         }
         NewcomerStep::Wait(_) if site.rng.u32(..3) > 0 => {}
-        NewcomerStep::Wait(_) => starting.step = starting.newcomer.begin(),
+        NewcomerStep::Wait(wait) => {
+            starting.asks_to_stop = match wait {
+                Wait::OtherLog(peers) | Wait::RepeatedRestore(peers) => {
+                    Some(peers.iter().map(|peer| flags::machine_at(&peer.urls)).collect())
+                }
+                _ => None,
+            };
+            starting.step = starting.newcomer.begin();
+        }
         NewcomerStep::Admitted(admitted) => return admit(site, machine, &starting, admitted),
         NewcomerStep::KnownWithOtherDirectory(member) => {
             site.count("starts that were refused for their disk");
             site.machines[machine].refused_as = Some(member);
             return Ok(());
         }
-        NewcomerStep::NothingToJoin
-        | NewcomerStep::NotInCluster(_)
-        | NewcomerStep::Restore
-        | NewcomerStep::SkipRestore => return Ok(()),
+        NewcomerStep::Restore => return restore(site, machine, &starting),
+        NewcomerStep::SkipRestore => {
+            become_newcomer(site, machine, NewcomerRole::BootstrapPeer);
+            return Ok(());
+        }
+        NewcomerStep::NothingToJoin | NewcomerStep::NotInCluster(_) => return Ok(()),
     }
     site.machines[machine].state = MachineState::Starting(starting);
     Ok(())
 }
 
-fn ask(
+/// Judges a new cluster by what the initial members' machines have had since this process started.
+fn judge_bootstrap(site: &DisasterSite, starting: &StartingMachine) -> Beginning {
+    let initial = || starting.initial_cluster.iter().map(|machine| &site.machines[*machine]);
+    let without_log = initial().filter(|it| it.without_log_at >= starting.since).count();
+    let restored = initial().filter(|it| it.restored_at >= Some(starting.since)).count();
+    let all = starting.initial_cluster.len();
+    let needed = if site.manifest.bootstraps_with_majority { all / 2 + 1 } else { all };
+    if without_log >= needed || restored > all / 2 || !site.checks.timelines.has_writes() {
+        Beginning::Justified
+    } else {
+        Beginning::BesideData
+    }
+}
+
+/// Carries out `--restore-from`.
+fn restore(
     site: &mut DisasterSite,
     machine: usize,
-    starting: &mut StartingMachine,
-    peers: &[Vec<String>],
-    request: &AdmissionRequest,
-) {
-    if starting.replies.is_empty() && *request == AdmissionRequest::Status {
-        starting.met.clear();
+    starting: &StartingMachine,
+) -> Result<(), Violation> {
+    // With `--bootstrap-with=majority` any member may restore, but it cannot serve alone.
+    if !site.manifest.bootstraps_with_majority
+        && judge_bootstrap(site, starting) != Beginning::Justified
+    {
+        let text = format!("machine {machine} restores a backup, although others have data");
+        site.checks.fail(Check::Bootstrap, text)?;
     }
-    for (nth, urls) in peers.iter().enumerate() {
-        if starting.replies.contains_key(&nth) || site.rng.u32(..4) == 0 {
-            continue;
-        }
-        let peer = site
-            .manifest
-            .machine_at(urls)
-            .filter(|peer| !site.links.is_cut(machine, *peer, site.now));
-        let response = peer.and_then(|peer| respond(site, peer, request));
-        let is_lost = !site.is_calm && site.rng.u32(..30) == 0;
-        let reply = match response {
-            Some(response) if !is_lost => wire::decode_response(&wire::encode_response(&response)),
-            _ => Err("no answer".to_owned()),
-        };
-        if let (Some(peer), Ok(AdmissionResponse::Running(_))) = (peer, &reply) {
-            starting.met.extend(&site.machines[peer].directory.met);
-        }
-        starting.replies.insert(nth, reply);
-    }
-    if starting.replies.len() == peers.len() {
-        let replies = std::mem::take(&mut starting.replies).into_values().collect();
-        let urls = &site.manifest.bootstrap_peers[machine].peer_urls;
-        let find_own = |running: &RunningMember| {
-            let own = running.members.iter().find(|member| member.peer_urls == *urls);
-            own.map(|member| MemberId(member.id))
-        };
-        starting.step = starting.newcomer.receive(replies, site.elapsed(), find_own);
-    }
-}
-
-fn respond(
-    site: &mut DisasterSite,
-    peer: usize,
-    request: &AdmissionRequest,
-) -> Option<AdmissionResponse> {
-    let machine = &mut site.machines[peer];
-    if let MachineState::Starting(starting) = &mut machine.state {
-        // The server closes its port when it is admitted.
-        if matches!(starting.step, NewcomerStep::Admitted(_)) {
-            return None;
-        }
-        let response = starting.newcomer.respond(request);
-        if let AdmissionResponse::BootstrapPeer(_) = response {
-            machine.directory.record = Some(starting.newcomer.record().clone());
-        }
-        return Some(response);
-    }
-    let process = machine.process()?;
-    let identity = machine.directory.membership.as_ref()?.identity;
-    let record = machine.directory.record.as_ref()?;
-    let mut running = RunningMember::new(identity, record, &process.published());
-    if site.bug == Some(Bug::ForgetDisks) {
-        running.handshake_identity.directory_ids.clear();
-        running.members.iter_mut().for_each(|member| member.client_urls.clear());
-    }
-    Some(AdmissionResponse::Running(running))
-}
-
-fn ask_leader(site: &mut DisasterSite, from: usize, peer: usize, request: &RejoinRequest) {
-    let machine = &site.machines[peer];
-    let (Some(process), Some(own)) = (machine.process(), machine.id()) else { return };
-    let Some(handshake_identity) = links::handshake_identity(machine, site.bug) else { return };
-    if site.links.is_cut(from, peer, site.now) {
-        return;
-    }
-    let leader = RejoinLeader {
-        own,
-        leads: process.leads(),
-        rejoins: site.manifest.rejoins,
-        members: process.view.members(),
-        handshake_identity: &handshake_identity,
-        connected: &process.connected(),
-        unix_seconds: site.elapsed().as_secs(),
-    };
-    // A simulated member publishes a name that follows from its id.
-    let request = RejoinRequest { name: format!("m{}", request.member), ..request.clone() };
-    let change = leader.plan_change(&request);
-    let Some(process) = site.machines[peer].process_mut() else { return };
-    match change {
-        Ok(RejoinChange::Replace(add)) => process.shards.replace_member(add),
-        Ok(RejoinChange::Record(disk)) => process.shards.propose(&Command::Identify(disk)),
-        Ok(RejoinChange::Nothing) | Err(_) => {}
-    }
+    site.count("restores by --restore-from");
+    let own = &mut site.machines[machine];
+    let flags =
+        MachineFlags { initial_cluster: starting.initial_cluster.clone(), ..own.flags.clone() };
+    let backup = flags.restore_from.as_ref().expect("a restorer has a backup");
+    own.directory = MachineDirectory::restored(backup, &flags, machine, site.rng.u64(..));
+    become_newcomer(site, machine, NewcomerRole::BootstrapPeer);
+    Ok(())
 }
 
 fn admit(
@@ -221,18 +197,6 @@ fn admit(
 ) -> Result<(), Violation> {
     let record = starting.newcomer.record().clone();
     let own = admitted.identity.member;
-    let timeline = record.log.map(|log| log.timeline);
-    // `--auto-rejoin` asks every voter, which helps unless all disks that were in use are gone.
-    let has_witness = site.machines.iter().any(|it| !it.directory.met.is_empty());
-    if let Some(timeline) = timeline
-        && site.links.used.contains(&(timeline, own))
-        && !(site.manifest.rejoins && has_witness)
-        && !starting.met.contains(&own)
-        && site.bug.is_none()
-    {
-        site.count("disks that nobody could know");
-        site.checks.excuse(timeline);
-    }
     // The leader may count on entries of the abandoned directory, as with an old copy.
     site.has_old_copies |=
         record.directory_ids.get(&own).is_some_and(|it| record.directory_id.succeeds(*it));
@@ -247,21 +211,39 @@ fn admit(
     if is_killed(site, machine) {
         return Ok(());
     }
-    let is_bootstrap_peer = admitted.snapshot_sources.is_none();
-    let first = || site.manifest.bootstrap_peers.iter().map(bootstrap::to_member_message).collect();
-    let members = admitted.snapshot_sources.unwrap_or_else(first);
-    let membership = Membership { identity: admitted.identity, members, is_bootstrap_peer };
+    let membership = match admitted.snapshot_sources {
+        Some(members) => {
+            Membership { identity: admitted.identity, members, is_bootstrap_peer: false }
+        }
+        None => {
+            let initial_cluster = starting.initial_cluster.clone();
+            Membership::initial(&MachineFlags { initial_cluster, ..Default::default() }, machine)
+        }
+    };
     site.machines[machine].directory.membership.get_or_insert(membership);
     if is_killed(site, machine) {
         return Ok(());
     }
-    open(site, machine)
+    open(site, machine, /* forces */ false)
 }
 
-fn open(site: &mut DisasterSite, machine: usize) -> Result<(), Violation> {
+/// Whether the server would refuse `--force-new-cluster` on `machine`, because its cluster runs.
+fn reaches_majority(site: &DisasterSite, machine: usize) -> bool {
+    let reached =
+        (0..site.machines.len()).filter(|peer| !site.links.is_cut(machine, *peer, site.now));
+    let running: Vec<_> = reached.filter_map(|peer| requests::status(site, peer)).collect();
+    let log = site.machines[machine].directory.record.as_ref().and_then(|record| record.log);
+    log.is_some_and(|log| RunningMember::have_majority(&running, log))
+}
+
+fn open(site: &mut DisasterSite, machine: usize, forces: bool) -> Result<(), Violation> {
+    if forces && reaches_majority(site, machine) {
+        site.count("forced starts that were refused");
+        site.kill(machine, 10 * TICK);
+        return Ok(());
+    }
     update_joiner(site, machine);
     let random = site.rng.u64(..);
-    let forces = std::mem::take(&mut site.machines[machine].forces);
     let directory = &site.machines[machine].directory;
     let opened = drive(&directory.disk, directory.open(&site.manifest.settings, forces, random));
     let opened = match opened {
@@ -274,24 +256,37 @@ fn open(site: &mut DisasterSite, machine: usize) -> Result<(), Violation> {
                 .fail(Check::Recovery, format!("machine {machine} does not start: {reason:?}"));
         }
     };
+    let (driver, entries) = opened;
+    let log = driver.members().log();
+    if forces && let Some(log) = log {
+        let own = &mut site.machines[machine];
+        let is_leftover = own.directory.ran_with == own.flags.force;
+        let beginning = if is_leftover { Beginning::LeftoverForce } else { Beginning::Justified };
+        site.checks.timelines.begin(log.timeline, beginning, site.now);
+        // A forced copy has a new timeline, of which it is the original.
+        own.directory.outdated_since = None;
+    }
     if forces && is_killed(site, machine) {
         return Ok(());
     }
     let Some(own) = site.machines[machine].id() else { return Ok(()) };
     let clock = site.clock();
-    let directory = &mut site.machines[machine].directory;
-    let (driver, entries) = opened;
+    let epoch = site.epoch(machine);
+    let site::Machine { directory, flags, .. } = &mut site.machines[machine];
+    directory.has_force_marker = flags.force.is_some();
+    directory.ran_with = flags.force;
+    flags.force.take_if(|request| !request.is_left);
     let recorded = driver.members().recorded();
     let record = DirectoryIdentity::of_running(directory.record.take(), own, recorded);
-    // A forced copy has a new timeline, of which it is the original.
-    if std::mem::take(&mut directory.is_copy) && !forces {
-        if let Some(log) = record.log {
-            site.checks.excuse(log.timeline);
+    if let Some(log) = record.log {
+        let timelines = &mut site.checks.timelines;
+        timelines.get_mut(log.timeline).directories.insert(own, record.directory_id);
+        if let Some(since) = directory.outdated_since.take() {
+            timelines.set_back(log.timeline, since);
+            site.has_old_copies = true;
         }
-        site.has_old_copies = true;
     }
     site.links.machines.insert(own, machine);
-    site.links.used.extend(record.log.map(|log| (log.timeline, own)));
     let directory_ids = record.handshake_identity(own, TermNonces::default()).directory_ids;
     directory.record = Some(record);
     let facts = RestartFacts::default();
@@ -305,6 +300,7 @@ fn open(site: &mut DisasterSite, machine: usize) -> Result<(), Violation> {
         learners_max: 5,
         source: None,
         now: clock,
+        epoch,
     };
     match Process::new(start, driver, entries, &mut site.rng) {
         Ok(mut process) => {

@@ -1,25 +1,21 @@
 //! Time passes in steps, in which each machine acts once, and clients send requests.
 
-use std::collections::BTreeSet;
 use std::task::{Context, Poll, Waker};
-
-use bytes::Bytes;
-use urd_proto::etcdserverpb::{PutRequest, RangeRequest};
-use urd_store::command::Command;
 
 use super::checks::{Check, Violation};
 use super::directory::MachineDirectory;
-use super::site::{DisasterSite, Machine, MachineState, RunningMachine, SentCall, TICK};
-use super::{links, starts};
-use crate::calls::{CallId, ClientCall, ClientReply};
+use super::site::{DisasterSite, Machine, MachineState, RunningMachine, TICK};
+use super::{clients, links, starts};
 use crate::process::ProcessEnd;
 
 pub(super) fn step(site: &mut DisasterSite) -> Result<(), Violation> {
     site.now += 1;
     links::deliver(site)?;
     for machine in 0..site.machines.len() {
+        site.machines[machine].observe_directory(site.now);
         match &site.machines[machine].state {
-            MachineState::Down(until) if *until > site.now => {}
+            MachineState::Down(until) if *until > site.now || !site.machines[machine].is_wanted => {
+            }
             MachineState::Down(_) => starts::begin(site, machine)?,
             MachineState::Starting(_) => starts::advance(site, machine)?,
             MachineState::Running(_) => run(site, machine)?,
@@ -33,7 +29,7 @@ pub(super) fn step(site: &mut DisasterSite) -> Result<(), Violation> {
 
 /// Lets a running member take calls, work on its jobs, and run its passes.
 fn run(site: &mut DisasterSite, machine: usize) -> Result<(), Violation> {
-    call(site, machine);
+    clients::call(site, machine);
     let clock = site.clock();
     let Machine { directory, state: MachineState::Running(running), .. } =
         &mut site.machines[machine]
@@ -75,8 +71,9 @@ fn run(site: &mut DisasterSite, machine: usize) -> Result<(), Violation> {
     }
     links::send(site, machine, effects);
     for (call, reply) in results.replies {
-        end_call(site, machine, call, reply)?;
+        clients::end_call(site, machine, call, reply)?;
     }
+    clients::watch(site, machine)?;
     match passed {
         Ok(_) => Ok(()),
         Err(ProcessEnd::Removed) => {
@@ -96,53 +93,4 @@ fn run(site: &mut DisasterSite, machine: usize) -> Result<(), Violation> {
             site.checks.fail(Check::Recovery, format!("machine {machine} ends: {end:?}"))
         }
     }
-}
-
-/// Now and then a client puts a new key at a machine, or reads all keys.
-fn call(site: &mut DisasterSite, machine: usize) {
-    let MachineState::Running(running) = &mut site.machines[machine].state else { return };
-    let id = site.now * 10 + machine as u64;
-    let (call, sent) = match site.rng.u32(..16) {
-        0 | 1 if !site.is_calm => {
-            let key = Bytes::from(format!("{:x}", site.rng.u64(..)));
-            let put = PutRequest { key: key.clone(), ..PutRequest::default() };
-            (ClientCall::Write(Command::Put(put)), SentCall::Put(key))
-        }
-        2 => {
-            let all = Bytes::from_static(&[0]);
-            let range =
-                RangeRequest { key: all.clone(), range_end: all, ..RangeRequest::default() };
-            (
-                ClientCall::Read(range),
-                SentCall::Read(site.checks.acknowledged(&running.process.view)),
-            )
-        }
-        _ => return,
-    };
-    running.calls.insert(id, sent);
-    running.process.call(id, "", call);
-}
-
-fn end_call(
-    site: &mut DisasterSite,
-    machine: usize,
-    call: CallId,
-    reply: ClientReply,
-) -> Result<(), Violation> {
-    let MachineState::Running(running) = &mut site.machines[machine].state else { return Ok(()) };
-    match (running.calls.remove(&call), reply) {
-        (Some(SentCall::Put(key)), ClientReply::Written(_)) => {
-            site.checks.acknowledge(&running.process.view, key)?;
-            site.count("acknowledged writes");
-        }
-        (Some(SentCall::Read(expected)), ClientReply::Read(response)) => {
-            running.read_at = Some(site.now);
-            let found: BTreeSet<Bytes> = response.kvs.into_iter().map(|pair| pair.key).collect();
-            if let Some((timeline, count)) = expected {
-                site.checks.read(timeline, count, &found)?;
-            }
-        }
-        _ => {}
-    }
-    Ok(())
 }

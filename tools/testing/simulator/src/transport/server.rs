@@ -93,6 +93,7 @@ impl SimulatedServer {
             learners_max: 5,
             source: None,
             now,
+            epoch: now,
         };
         let process =
             Process::new(start, driver, entries, &mut rng).map_err(|end| format!("{end:?}"))?;
