@@ -51,6 +51,8 @@ pub(crate) struct MachineDirectory {
     pub(super) ran_with: Option<ForceRequest>,
     /// For the checks: the directory lacks what its member has done since this step.
     pub(super) outdated_since: Option<u64>,
+    /// For the checks: its member has abandoned another directory, whose entries a leader may expect.
+    pub(super) has_started_over: bool,
     /// The directory is a copy, whose original may have gone on.
     pub(crate) is_copy: bool,
 }
@@ -65,6 +67,7 @@ impl MachineDirectory {
             has_force_marker: false,
             ran_with: None,
             outdated_since: None,
+            has_started_over: false,
             is_copy: false,
         }
     }
@@ -78,6 +81,7 @@ impl MachineDirectory {
             has_force_marker: self.has_force_marker,
             ran_with: self.ran_with,
             outdated_since: self.outdated_since,
+            has_started_over: self.has_started_over,
             is_copy: true,
         }
     }

@@ -179,8 +179,9 @@ fn is_ready_within(site: &mut DisasterSite, steps: u64) -> Result<bool, Violatio
         act(site);
         let has_all = |machine: usize| {
             site.machines[machine].process().is_some_and(|process| {
-                let voters = process.view.members().iter().filter(|member| !member.is_learner);
-                wanted == voters.map(|member| flags::machine_at(&member.peer_urls)).collect()
+                let members = process.view.members();
+                members.iter().all(|member| !member.is_learner)
+                    && wanted == members.iter().map(|it| flags::machine_at(&it.peer_urls)).collect()
             })
         };
         if leaders(site).filter(|leader| wanted.contains(leader)).count() == 1

@@ -197,9 +197,6 @@ fn admit(
 ) -> Result<(), Violation> {
     let record = starting.newcomer.record().clone();
     let own = admitted.identity.member;
-    // The leader may count on entries of the abandoned directory, as with an old copy.
-    site.has_old_copies |=
-        record.directory_ids.get(&own).is_some_and(|it| record.directory_id.succeeds(*it));
     if record.bootstrap.as_ref().is_some_and(|bootstrap| bootstrap.restored_from.is_some()) {
         site.count("restored clusters");
     }
@@ -280,7 +277,8 @@ fn open(site: &mut DisasterSite, machine: usize, forces: bool) -> Result<(), Vio
     let record = DirectoryIdentity::of_running(directory.record.take(), own, recorded);
     if let Some(log) = record.log {
         let timelines = &mut site.checks.timelines;
-        timelines.get_mut(log.timeline).directories.insert(own, record.directory_id);
+        let former = timelines.get_mut(log.timeline).directories.insert(own, record.directory_id);
+        directory.has_started_over |= former.is_some_and(|it| record.directory_id.succeeds(it));
         if let Some(since) = directory.outdated_since.take() {
             timelines.set_back(log.timeline, since);
             site.has_old_copies = true;

@@ -84,7 +84,11 @@ fn run(site: &mut DisasterSite, machine: usize) -> Result<(), Violation> {
             Ok(())
         }
         // The real server would repair itself, or exit and keep its data.
-        Err(ProcessEnd::InconsistentLog(_)) if site.has_old_copies => {
+        Err(ProcessEnd::InconsistentLog(_))
+            if site.has_old_copies || site.machines[machine].directory.has_started_over =>
+        {
+            site.count("members that lack entries which their leader expects");
+            site.needs_operator = true;
             site.kill(machine, 20 * TICK);
             Ok(())
         }
