@@ -9,9 +9,8 @@ use urd_store::members::has_run;
 use super::facts::Facts;
 
 const LAG_ENTRIES_MAX: u64 = 1000;
-const EMPTY_MEMBERS: &str = "Remove and re-add a member that has lost its data once there is a quorum. \
-    Start it only with --initial-cluster-state=existing, because empty members can otherwise form a \
-    second cluster";
+const EMPTY_MEMBERS: &str =
+    "Remove and re-add a member that has lost its data once there is a quorum";
 
 pub(super) fn check(facts: &Facts) -> Vec<Finding> {
     let mut findings = Vec::from_iter(histories(facts));

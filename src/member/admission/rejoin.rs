@@ -87,7 +87,9 @@ pub struct RejoinLeader<'a> {
 
 impl RejoinLeader<'_> {
     pub fn plan_change(&self, request: &RejoinRequest) -> Result<RejoinChange, RejoinRefusal> {
-        if !self.leads {
+        // The commit is the proof for a directory, so any member may propose it. A newcomer may be
+        // unable to reach the leader.
+        if !self.leads && !request.keeps_id {
             return Err(RejoinRefusal::NotLeader);
         }
         let former = find_by_peer_urls(self.members.iter(), &request.peer_urls)

@@ -495,29 +495,18 @@ fn an_interrupted_join_is_repeated_on_a_successor_once_the_leader_has_committed_
 }
 
 #[test]
-fn the_second_of_two_voters_repeats_its_join_without_a_leader() {
-    let mut own = newcomer(1, 10, false);
-    let first = changed(running(2, &[(1, 7)]), |it| it.members.truncate(2));
-    assert!(matches!(step_after(&mut own, [first, silent()]), NewcomerStep::Admitted(_)));
-    assert_eq!(own.record().directory_id, DirectoryId(7).successor());
-}
-
-#[test]
-fn two_voters_do_not_start_over_in_turn() {
-    let step_beside = |first_directory| {
+fn one_of_two_voters_starts_over_only_beside_one_that_has_served() {
+    let step_beside = |client_urls| {
         let other = changed(running(2, &[(1, 7)]), |it| {
             it.members.truncate(2);
-            it.bootstrap = Some(super::bootstrap::BootstrapDecision {
-                log: LOG,
-                restored_from: None,
-                first_revision: None,
-                directory_ids: [(MemberId(2), DirectoryId(first_directory))].into(),
-            });
+            it.members[1].client_urls = client_urls;
         });
-        step_after(&mut newcomer(1, 10, false), [other, silent()])
+        let mut own = newcomer(1, 10, false);
+        (step_after(&mut own, [other, silent()]), own.record().directory_id)
     };
-    assert!(matches!(step_beside(2), NewcomerStep::Admitted(_)));
-    assert!(matches!(step_beside(5), NewcomerStep::Wait(Wait::Proof { .. })));
+    let successor = DirectoryId(7).successor();
+    assert!(matches!(step_beside(urls(9)), (NewcomerStep::Admitted(_), it) if it == successor));
+    assert!(matches!(step_beside(Vec::new()).0, NewcomerStep::Wait(Wait::Proof { .. })));
 }
 
 #[test]

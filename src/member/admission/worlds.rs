@@ -47,7 +47,7 @@ struct Past {
     initial: usize,
     bootstrap: BootstrapDecision,
     directories: Vec<Directory>,
-    /// Whether the log says that the members have served clients.
+    /// Whether the members know of each other that they have served clients.
     have_served: bool,
 }
 
@@ -198,11 +198,15 @@ impl<'a> World<'a> {
     fn running(&self, machine: usize) -> Option<RunningMember> {
         let directory =
             self.directories[machine].as_ref().filter(|_| self.fates[machine] != Fate::Down)?;
-        let has_served = self.past.have_served && directory.log == LOG && directory.entries > 1;
+        let has_served = |it| {
+            (self.past.have_served || it == machine)
+                && directory.log == LOG
+                && directory.entries > 1
+        };
         let member = |it| Member {
             id: id(it).0,
             peer_urls: urls(it),
-            client_urls: if has_served { urls(it) } else { Vec::new() },
+            client_urls: if has_served(it) { urls(it) } else { Vec::new() },
             ..Member::default()
         };
         let mut bootstraps = self.bootstraps.iter().chain([&self.past.bootstrap]);

@@ -8,8 +8,8 @@
 //!   the voters has every committed entry without M, and no earlier election can still succeed.
 //! - **Unanimous.** Every other voter has responded, and none has met another directory of M. A
 //!   member records a peer's directory before it accepts its messages, so no quorum has included M.
-//!   If there is only one other voter, it does not matter what it has met: it was in every quorum,
-//!   unless it has just started over itself.
+//!   If the only other voter has served, and so cannot have started over, it does not matter what it
+//!   has met: it was in every quorum.
 //!
 //! A member that has served clients is replaced under a new id instead.
 
@@ -112,7 +112,7 @@ impl RunningLog {
             Known::Recorded(former) if !has_run(own) => {
                 RarePath::RepeatedJoin.mark_test_coverage();
                 let others: Vec<_> = self.voters().filter(|it| it.id != own.id).collect();
-                let is_pair = matches!(others[..], [other] if !self.has_just_started_over(other));
+                let is_pair = matches!(others[..], [other] if has_run(other));
                 (former.successor(), is_pair && missing.is_empty())
             }
             Known::Recorded(_) | Known::Unidentified => return Break(self.refuse(survey, member)),
@@ -144,14 +144,6 @@ impl RunningLog {
         Break(NewcomerStep::Wait(Wait::Proof { missing, running: self.peers() }))
     }
 
-    /// Whether `voter` is on another directory than at the bootstrap, and has not served since. It
-    /// may still lack everything, including the entries that show who else has served.
-    fn has_just_started_over(&self, voter: &Member) -> bool {
-        let first = self.bootstrap().and_then(|it| it.directory_ids.get(&MemberId(voter.id)));
-        let present = self.known_directory(voter);
-        !has_run(voter) && first.is_some_and(|first| present != Known::Recorded(*first))
-    }
-
     /// For an id that this directory cannot take.
     fn refuse(&self, survey: &Survey<'_>, member: MemberId) -> NewcomerStep {
         if survey.record.restored_from.is_some() {
@@ -174,7 +166,7 @@ impl RunningLog {
         }))
     }
 
-    /// Asks all responders, because the leader is unknown.
+    /// Asks all responders, because any of them may be unable to grant it.
     fn ask_leader(&self, request: RejoinRequest) -> NewcomerStep {
         let peers = self.responders.iter().map(|(peer, _)| peer.urls.clone()).collect();
         NewcomerStep::Rejoin { peers, request }

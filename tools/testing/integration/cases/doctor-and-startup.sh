@@ -29,9 +29,9 @@ done
 urdctl snapshot save backup.db >/dev/null 2>&1 || wrong "no snapshot"
 end_members TERM 0 1 2
 rm -r m0 m1
-up 0
-finds 3 'has no data' 'only with --initial-cluster-state=existing'
-up 1
+up 0 --bootstrap-with=majority
+finds 3 'has no data' 'check --data-dir and its mount'
+up 1 --bootstrap-with=majority
 finds 1 'never started in this cluster' 'Do not delete any data'
 up 2 --initial-cluster-state=existing
 finds 1 '\[history\]'

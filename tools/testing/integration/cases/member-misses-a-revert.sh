@@ -30,7 +30,7 @@ eventually logs 0 "cannot save this member's data in member/urd.replaced.*Free s
 rm "$REPLACED/filler"
 eventually has 0 fourth || wrong "it does not catch up: $(last_words "$T/m0.log")"
 eventually has_history 2 && end_members TERM 1 && eventually has 0 fourth || wrong "it is locked out: $(last_words "$T/m0.log")"
-eventually has_newest_version || wrong "the version stays low: $(last_words "$T/m2.log")"
+eventually has_version 14 || wrong "the version stays low: $(last_words "$T/m2.log")"
 
 # The same would happen on older copies, so the member has kept its former data.
 "${URD%/*}/urdutl" snapshot restore "$REPLACED/1/member/snap/db" --data-dir "$T/kept" >"$T/out" 2>&1 &&

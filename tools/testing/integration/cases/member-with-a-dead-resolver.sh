@@ -23,6 +23,7 @@ chmod +x "$T/urd"
 THREE="m0=http://m0.test:$P,m1=http://m1.test:$((P + 10)),m2=http://m2.test:$((P + 20))"
 start() { HOSTS=$T/hosts$1 URD=$T/urd start_members "$1" --initial-advertise-peer-urls "http://m$1.test:$((P + 10 * $1))"; }
 
+export ETCD_BOOTSTRAP_WITH=majority
 start 0
 start 1
 eventually logs 0 'opened the data' && eventually are_ready 0 1 || wrong "no cluster: $(last_words "$T/m0.log")"
