@@ -9,6 +9,7 @@ use urd_system::executor;
 use urd_system::service_manager::ServiceManager;
 use urd_system::stop::{POLL_INTERVAL, Stop};
 
+use crate::data_dir::DirectoryPin;
 use crate::early_probes::EarlyProbes;
 use crate::error::RunError;
 use crate::listeners::certificates::Certificates;
@@ -17,6 +18,8 @@ use crate::repair::restart::Restarter;
 
 #[derive(Clone, Copy)]
 pub struct StartContext<'a> {
+    /// The data directory that this process has locked.
+    pub data_dir: &'a DirectoryPin,
     pub certificates: &'a Certificates,
     /// The ports for clients and peers, which the first admission opens. As in etcd, clients'
     /// connections wait there.

@@ -27,6 +27,7 @@ pub(super) mod leftovers;
 pub mod log_end;
 pub(super) mod log_move;
 pub mod log_owner;
+mod pin;
 
 use std::fs::{self, File};
 use std::io;
@@ -52,6 +53,7 @@ pub(super) use self::files::{
 use self::found_log::FoundLog;
 pub use self::identity::StoredIdentity;
 pub(super) use self::identity::{IDENTITY, store as store_identity};
+pub use self::pin::DirectoryPin;
 
 pub(super) const LOCK: &str = "LOCK";
 

@@ -5,8 +5,6 @@
 
 use std::path::Path;
 
-use urd_base::files::remove_if_present;
-
 use crate::data_dir::{self, DataDirError, io_error};
 
 /// The marker in the state directory that says that the last start had the flag.
@@ -25,14 +23,16 @@ pub(crate) fn is_spent(state_dir: &Path) -> bool {
 }
 
 /// Call it once the flag has had its effect, and before the member runs raft.
-pub fn record_start(state_dir: &Path, has_flag: bool) -> Result<(), DataDirError> {
+pub fn spend(state_dir: &Path) -> Result<(), DataDirError> {
+    if state_dir.join(MARKER).exists() { Ok(()) } else { data_dir::replace(state_dir, MARKER, b"") }
+}
+
+/// Call it at a start without the flag.
+pub(crate) fn rearm(state_dir: &Path) -> Result<(), DataDirError> {
     let marker = state_dir.join(MARKER);
-    match (has_flag, marker.exists()) {
-        (true, false) => data_dir::replace(state_dir, MARKER, b""),
-        (false, true) => {
-            remove_if_present(&marker).map_err(|source| io_error("remove", &marker, source))?;
-            data_dir::sync(state_dir)
-        }
-        _ => Ok(()),
+    if !marker.exists() {
+        return Ok(());
     }
+    std::fs::remove_file(&marker).map_err(|source| io_error("remove", &marker, source))?;
+    data_dir::sync(state_dir)
 }

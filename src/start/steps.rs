@@ -21,7 +21,7 @@ use urd_system::{SystemError, cpus, resources};
 use crate::admission_io::disk_file;
 use crate::claim::IdentityClaim;
 use crate::context::StartContext;
-use crate::data_dir::{self, DataDir, DataDirError, MIGRATED, StoredIdentity};
+use crate::data_dir::{self, DataDir, DataDirError, DirectoryPin, MIGRATED, StoredIdentity};
 use crate::early_probes::EarlyProbes;
 use crate::error::RunError;
 use crate::in_place::ahead::LiveConversion;
@@ -190,7 +190,8 @@ fn start(
 
     // Step 2: lock and check the data directory. The lock is held until the member has ended.
     manager.starting("waiting for another process that uses the data directory");
-    let (mut data_dir, data_step) = open_data_dir(config, stop, restarter)?;
+    let (mut data_dir, data_step) = open_data_dir(config, has_force_flag, stop, restarter)?;
+    let pin = DirectoryPin::of(&config.data_dir)?;
 
     // Step 3: load the certificates, open the listeners for metrics, and convert, restore or repair
     // the data.
@@ -204,6 +205,7 @@ fn start(
     // for step 5.
     let opened_listeners = OnceCell::new();
     let start = StartContext {
+        data_dir: &pin,
         certificates: &certificates,
         listeners: &opened_listeners,
         early_probes: &early_probes,
@@ -251,6 +253,7 @@ fn start(
     // Step 5: open the listeners for clients and peers, create the member's directories, and
     // convert a store of an old format.
     start.open_listeners(config)?;
+    pin.check()?;
     create_member(config, &mut data_dir, &claim)?;
     contents::upgrade::store(config, start)?;
     let listeners = opened_listeners.into_inner().expect("invariant: they have been opened");
@@ -302,10 +305,15 @@ fn migration_client(config: &Config) -> Result<Option<Client>, RunError> {
 /// from.
 fn open_data_dir<'a>(
     config: &'a Config,
+    has_force_flag: bool,
     stop: &Stop,
     restarter: &Restarter,
 ) -> Result<(DataDir, DataStep<'a>), RunError> {
     let mut data_dir = lock_data_dir(config, stop)?;
+    // Even a start that fails counts, because the next one may have to force a cluster.
+    if !has_force_flag {
+        force_once::rearm(&config.state_dir())?;
+    }
     apart::check(config)?;
     // A killed process may have left a take-over from etcd, or a revert to it, half done.
     in_place::finish_interrupted(config)?;

@@ -192,7 +192,9 @@ impl LogExecutor {
                 survivor::mark_name_used(config);
             }
         }
-        force_once::record_start(&config.state_dir(), self.prepared.has_force_flag)?;
+        if self.prepared.has_force_flag {
+            force_once::spend(&config.state_dir())?;
+        }
         Ok(data)
     }
 

@@ -37,7 +37,7 @@ use urd_system::stop::Stop;
 use super::announcements::Announcements;
 use super::{disk_file, wire};
 use crate::context::StartContext;
-use crate::data_dir::DataDirError;
+use crate::data_dir::{DataDirError, DirectoryPin};
 use crate::error::RunError;
 use crate::listeners::listen::{self, Listening};
 use crate::listeners::peer_port;
@@ -116,6 +116,7 @@ pub fn run(
     let newcomer = Newcomer::new(plan, record, random);
     let session = Session {
         config: config.clone(),
+        data_dir: start.data_dir.clone(),
         certificate: Arc::clone(&certificates.peer),
         stop: stop.clone(),
     };
@@ -146,6 +147,7 @@ fn open_peer_listeners(
 #[derive(Clone)]
 struct Session {
     config: Config,
+    data_dir: DirectoryPin,
     certificate: Arc<TlsIdentity>,
     stop: Stop,
 }
@@ -179,6 +181,7 @@ impl Session {
         let service = Rc::new(NewcomerService {
             newcomer: RefCell::new(newcomer),
             announcements: RefCell::default(),
+            data_dir: self.data_dir.clone(),
             state_dir: self.config.state_dir(),
         });
         // The seed only affects reconnection jitter, and this transport never dials.
@@ -207,6 +210,7 @@ impl Session {
         let mut flags_error = None;
         let mut peer_errors = Vec::new();
         loop {
+            self.data_dir.check()?;
             match step {
                 NewcomerStep::Ask { peers, request } => {
                     // All other requests are part of the bootstrap Paxos, so our own vote must be
@@ -311,8 +315,9 @@ impl Session {
         let reasons = reasons.join("; ");
         let text = if request.keeps_id {
             format!(
-                "this member waits: the leader has not recorded its data directory yet: {reasons}. \
-                 Start the members that are down, and check that this one reaches the leader"
+                "this member waits: the cluster has not recorded its data directory yet: {reasons}. \
+                 Start the members that are down. If none is, replace this one with `member remove` \
+                 and `member add`"
             )
         } else {
             format!(
@@ -347,7 +352,7 @@ impl Session {
         if is_first_warning {
             // A peer that still runs etcd may be the next one to change to Urd, so this is only a
             // warning.
-            let Self { config, certificate, stop } = self.clone();
+            let Self { config, certificate, stop, .. } = self.clone();
             let warn_if_peers_run_etcd = move || {
                 if let Err(error @ RunError::MemberIsEtcd { .. }) =
                     discovery::refuse_etcd_peers(&config, &certificate, &stop)
@@ -390,11 +395,13 @@ impl WaitWarnings {
 struct NewcomerService {
     newcomer: RefCell<Newcomer>,
     announcements: RefCell<Announcements>,
+    data_dir: DirectoryPin,
     state_dir: PathBuf,
 }
 
 impl NewcomerService {
     fn persist_record(&self) -> Result<(), DataDirError> {
+        self.data_dir.check()?;
         disk_file::write(&self.state_dir, self.newcomer.borrow().record())
     }
 

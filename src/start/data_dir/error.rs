@@ -20,6 +20,10 @@ pub enum DataDirError {
     )]
     LogInUse(PathBuf),
     #[error(
+        "data directory {0} was exchanged during startup, as when its volume is mounted: start the member again"
+    )]
+    Exchanged(PathBuf),
+    #[error(
         "both {0} and {1} hold a member's data: choose one with --data-dir, or move the other away"
     )]
     TwoDefaults(PathBuf, PathBuf),

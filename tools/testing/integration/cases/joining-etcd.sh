@@ -8,7 +8,8 @@ run etcd --name old --data-dir "$T/old" --listen-client-urls "http://127.0.0.1:$
 healthy || wrong "etcd does not start: $(last_words)"
 # On a busy machine etcd may respond too late for one start.
 refuses() {
-    ! "$URD" --name m --data-dir "$T/data" --peer-auto-tls --initial-cluster-state existing --initial-advertise-peer-urls \
+    ! "$URD" --name m --data-dir "$T/data" --listen-client-urls http://127.0.0.1:2479 --advertise-client-urls \
+        http://127.0.0.1:2479 --peer-auto-tls --initial-cluster-state existing --initial-advertise-peer-urls \
         "http://127.0.0.1:$P" --initial-cluster "old=$OLD,m=http://127.0.0.1:$P" 2>"$T/new.log" &&
         grep -q "the member at $OLD is etcd 3.*--migrate-from" "$T/new.log"
 }

@@ -12,8 +12,12 @@ sleep 3
 at 0 get account >/dev/null 2>&1 && wrong "two empty members serve an empty database"
 eventually logs 0 'm2 at .* is missing.*--bootstrap-with=majority' || wrong "the log says: $(last_words "$T/m0.log")"
 
-end_members KILL 0 1
-for n in 0 1; do rm -r "$T/m$n" && mv "$T/volume$n" "$T/m$n"; done
+# They must not write to the volumes that appear while they wait.
+for n in 0 1; do mv "$T/m$n" "$T/covered$n" && mv "$T/volume$n" "$T/m$n"; done
+for n in 0 1; do
+    eventually logs $n 'was exchanged during startup' || wrong "member $n goes on: $(last_words "$T/m$n.log")"
+    wait "${pid_of[n]}"
+done
 start_members 012
 eventually has_account 0 || wrong "the cluster does not return with its data: $(last_words "$T/m0.log")"
 right

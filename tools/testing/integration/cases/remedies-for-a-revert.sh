@@ -25,6 +25,9 @@ is_removed() { at 0 member remove "$(at 0 member list | grep "${THREE##*=}" | cu
 has_value() { [ "$(at 2 get key --consistency s --print-value-only)" = value ]; }
 THREE=${THREE%,*} start_members 01
 must eventually is_added && must eventually at 0 put key value
+# The learner is admitted, but fails at its audit log before it gets any data.
+start_members 2 --initial-cluster-state existing --audit-log /dev/null/audit && wait "${pid_of[2]}"
+: >"$T/m2.log"
 end_members KILL 1 && must eventually eval 'metric 0 etcd_server_has_leader | grep " 0$"'
 start_members 2 --initial-cluster-state existing
 eventually logs 2 'opened checkpoint and log' || wrong "the learner does not start: $(last_words "$T/m2.log")"

@@ -39,7 +39,7 @@ eventually reads 0 a || wrong "no second cluster: $(last_words "$T/m0.log")"
 start_members 2
 [ "$(metric 0 urd_history)" != "$first" ] || wrong "two restores have one timeline"
 eventually logs 2 'different histories' || wrong "the member of the first restore does not notice: $(last_words "$T/m2.log")"
-eventually is_in_state outvoted 2 || wrong "the member of the first restore serves beside the second"
+! are_ready 2 || wrong "the member of the first restore serves beside the second"
 end_members KILL 0 1 2
 start_members 2 --force-new-cluster
 eventually reads 2 later || wrong "the member of the first restore has lost its data"

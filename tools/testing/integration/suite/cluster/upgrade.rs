@@ -220,8 +220,10 @@ async fn a_bootstrap_peer_of_the_last_release_may_start_before_or_after_the_clus
             cluster.kill(&name);
             std::fs::remove_dir_all(cluster.data(&name)).expect("remove the data directory");
         }
-        cluster.launch(early);
-        cluster.launch(&two);
+        for name in [early, &two] {
+            let flags: &[&str] = if *name == older { &[] } else { &["--bootstrap-with=majority"] };
+            cluster.launch_with(name, flags);
+        }
         cluster.wait_until_healthy(early);
         cluster.wait_until_healthy(&two);
         cluster.launch(late);

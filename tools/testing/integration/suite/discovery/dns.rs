@@ -79,6 +79,7 @@ fn certificates_name_the_domain() {
         let start = |nth: usize, certificate: &str| {
             let flags = [
                 "--discovery-srv=example.com".to_owned(),
+                "--bootstrap-with=majority".to_owned(),
                 format!("--peer-cert-file={certificate}.crt"),
                 format!("--peer-key-file={certificate}.key"),
             ];
