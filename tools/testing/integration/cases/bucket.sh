@@ -81,7 +81,7 @@ kill -9 "${members[@]}"
 wait "${members[@]}" 2>/dev/null
 rm -r "$T"/m[012]
 
-one_of_three 0 --archive-url $URL
+one_of_three 0 --archive-url $URL --bootstrap-with=majority
 ! wait "$pid" && logs 0 'has a backup, and no member has data' || wrong "an empty member begins a cluster beside the backup"
 
 # Members that are allowed to come back empty do not hide the backup.
@@ -94,7 +94,7 @@ rm -r "$T"/m[012]
 
 # A restore that cannot be whole says why, and leaves nothing.
 refused() {
-    one_of_three 0 --restore-from $URL "${@:2}"
+    one_of_three 0 --bootstrap-with=majority --restore-from $URL "${@:2}"
     wait "$pid" && wrong "it ends well, and not with: $1"
     tail -n 1 "$T/m0.log" | grep -qE "$1" || wrong "not '$1', but: $(last_words "$T/m0.log")"
     [ -z "$(find "$T/m0" -type f 2>/dev/null)" ] || wrong "files are left after: $1"

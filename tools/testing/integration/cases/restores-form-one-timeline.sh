@@ -33,7 +33,7 @@ end_members KILL 0 1
 restore 0 a.db
 restore 1 a.db
 start_members 01
-eventually logs 0 'stop m2 at' || wrong "the member of the first restore is not named: $(last_words "$T/m0.log")"
+eventually logs 0 "stop .* at http://127.0.0.1:$((P + 20))," || wrong "the member of the first restore is not named: $(last_words "$T/m0.log")"
 end_members TERM 2
 eventually reads 0 a || wrong "no second cluster: $(last_words "$T/m0.log")"
 start_members 2
