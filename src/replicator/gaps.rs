@@ -26,9 +26,15 @@ impl<M: MigratingMember> Replicator<M> {
         if !view.members().version().has(Feature::RevisionGaps) {
             return Ok(());
         }
-        let gaps = self.fail_if_damaged(view.fitting_gaps(gaps))?;
-        let is_behind = (gaps.closed().iter())
-            .any(|gap| gap.after == view.revision() && gap.end <= source_revision);
+        let mut gaps = self.fail_if_damaged(view.fitting_gaps(gaps))?;
+        let end_of_next = |gaps: &Gaps| {
+            gaps.closed().iter().find(|gap| gap.after == view.revision()).map(|gap| gap.end)
+        };
+        // A compaction at the source can pass a gap and drop it at once.
+        if end_of_next(&gaps).is_none() && end_of_next(view.gaps()).is_some() {
+            gaps = view.gaps().clone();
+        }
+        let is_behind = end_of_next(&gaps).is_some_and(|end| end <= source_revision);
         if gaps == *view.gaps() && !is_behind {
             return Ok(());
         }

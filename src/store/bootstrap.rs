@@ -174,13 +174,29 @@ impl Store {
     /// Raises the revision of restored data, and compacts all earlier ones, as a bootstrap decision
     /// of release 0.5.0 may demand.
     pub fn skip_to_revision(&mut self, revision: Revision) {
-        let meta = &mut self.state.meta;
-        if revision > meta.revision {
-            meta.revision = revision;
-            self.compactions.record_removal_started(revision);
-            self.compactions.compact(meta, revision).expect("invariant: it is the newest revision");
+        if revision > self.state.meta.revision {
+            self.raise_and_compact(revision);
             self.publish();
         }
+    }
+
+    /// Prepares the data for etcd, which knows no gaps and continues after the last change or
+    /// compaction. If no write follows the newest gap, this compacts to its end.
+    pub fn compact_unwritten_gap(&mut self) -> Checked<()> {
+        let end = self.state.gaps.skip_forward(self.state.meta.revision);
+        if self.state.gaps.count_back(end, 0) < end && self.state.meta.compacted < end {
+            self.raise_and_compact(end);
+            self.state.drop_compacted_gaps(&mut self.engine)?;
+            self.publish();
+        }
+        Ok(())
+    }
+
+    fn raise_and_compact(&mut self, revision: Revision) {
+        let meta = &mut self.state.meta;
+        meta.revision = revision;
+        self.compactions.record_removal_started(revision);
+        self.compactions.compact(meta, revision).expect("invariant: it is the newest revision");
     }
 
     /// Sets the applied index and term of a new store. Its raft log will begin after that entry.

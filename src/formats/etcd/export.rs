@@ -7,9 +7,6 @@
 //! version. etcd sets both again, and does not start with a version above its own. The bucket
 //! `urd` has the records of v2's keys, for which etcd's database has no place. Another bucket has
 //! the [`history`] of the data.
-//!
-//! etcd takes its revision from the last change. If the store has passed a gap without a write, the
-//! file therefore ends its changes with one that has no key, as `etcdutl` does to bump a revision.
 
 use std::borrow::Cow;
 use std::collections::VecDeque;
@@ -133,40 +130,36 @@ impl ExportPlan {
     pub fn step(&mut self, records: usize) -> Checked<bool> {
         let Some(bucket) = self.buckets.get_mut(self.next_bucket) else { return Ok(true) };
         let PlannedBucket { source, leaves, .. } = bucket;
-        let is_measured =
-            match source {
-                // The changes come as blocks, one for each leaf, once all of them are measured.
-                BucketSource::Changes => match self.changes.measure(records)? {
-                    Some(blocks) => {
-                        leaves.extend(blocks.iter().map(leaf_of_block));
-                        leaves.extend(placeholder(&self.view).map(|first| {
-                            leaf_of_block(&ChangeBlock { first, changes: 1, bytes: 0 })
-                        }));
-                        true
-                    }
-                    None => false,
-                },
-                BucketSource::Listed(entries) => {
-                    for (key, value) in entries.iter() {
-                        add_to_leaves(leaves, key, value.len());
-                    }
+        let is_measured = match source {
+            // The changes come as blocks, one for each leaf, once all of them are measured.
+            BucketSource::Changes => match self.changes.measure(records)? {
+                Some(blocks) => {
+                    leaves.extend(blocks.iter().map(leaf_of_block));
                     true
                 }
-                BucketSource::Table(table) => {
-                    let mut records_left = records;
-                    let from_key = std::mem::take(&mut self.next_key);
-                    table.for_each_entry(&self.view, &from_key, |key, record| {
-                        if records_left == 0 {
-                            self.next_key = key.to_vec();
-                            return false;
-                        }
-                        records_left -= 1;
-                        add_to_leaves(leaves, key, etcd_value(*table, key, record).len());
-                        true
-                    })?;
-                    self.next_key.is_empty()
+                None => false,
+            },
+            BucketSource::Listed(entries) => {
+                for (key, value) in entries.iter() {
+                    add_to_leaves(leaves, key, value.len());
                 }
-            };
+                true
+            }
+            BucketSource::Table(table) => {
+                let mut records_left = records;
+                let from_key = std::mem::take(&mut self.next_key);
+                table.for_each_entry(&self.view, &from_key, |key, record| {
+                    if records_left == 0 {
+                        self.next_key = key.to_vec();
+                        return false;
+                    }
+                    records_left -= 1;
+                    add_to_leaves(leaves, key, etcd_value(*table, key, record).len());
+                    true
+                })?;
+                self.next_key.is_empty()
+            }
+        };
         if is_measured {
             self.next_bucket += 1;
         }
@@ -217,16 +210,6 @@ impl ExportPlan {
     pub(super) fn write_chunks(self, write: impl FnMut(&[u8]) -> io::Result<()>) -> io::Result<()> {
         self.try_for_each_chunk(write).map_err(|damage| io::Error::other(damage.with_remedy()))?
     }
-}
-
-/// The place of the change without a key, if the export needs one.
-fn placeholder(view: &View) -> Option<ChangePlace> {
-    let main = view.revision();
-    (view.last_written_revision() < main).then_some(ChangePlace {
-        main,
-        sub: 0,
-        is_deletion: false,
-    })
 }
 
 /// Each key counts with its greatest possible length.
@@ -355,11 +338,6 @@ impl EtcdExport {
             next_leaf.expect("invariant: the length counts no other leaves");
         let mut page = LeafPage::begin(out, self.next_page, &leaf);
         match source {
-            BucketSource::Changes
-                if placeholder(&self.view) == Some(decode_change_key(&leaf.first_key)) =>
-            {
-                page.push(&leaf.first_key, |_| {});
-            }
             BucketSource::Changes => write_changes(&self.changes, &leaf, &mut page)?,
             BucketSource::Table(table) => write_table_entries(&self.view, table, &leaf, &mut page)?,
             BucketSource::Listed(entries) => {

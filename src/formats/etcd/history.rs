@@ -75,7 +75,7 @@ pub(super) fn entries(view: &View) -> Option<Vec<(Vec<u8>, Vec<u8>)>> {
     let mut entries = vec![
         (HISTORY.to_vec(), view.members().history()?.encode()),
         (INDEX.to_vec(), view.applied().0.to_be_bytes().to_vec()),
-        (REVISION.to_vec(), view.revision().0.to_be_bytes().to_vec()),
+        (REVISION.to_vec(), view.last_written_revision().0.to_be_bytes().to_vec()),
     ];
     if !view.gaps().closed().is_empty() {
         entries.push((GAPS.to_vec(), view.gaps().encode()));

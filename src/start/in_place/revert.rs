@@ -156,7 +156,7 @@ impl Revert {
     /// files are kept.
     pub fn run(
         &self,
-        member: RevertedMember,
+        mut member: RevertedMember,
         options: RevertOptions,
     ) -> Result<PathBuf, RevertError> {
         let state = urd_config::state_dir(&self.paths.data_dir);
@@ -168,6 +168,8 @@ impl Revert {
         // If etcd must not get the v2 keys, its original files will not do, because they may
         // contain them.
         let drops_v2 = !options.has_v2 && member.store.view().v2_has_nodes()?;
+        let compacted = member.store.compact_unwritten_gap();
+        compacted.map_err(|damage| RevertError::Unreadable(damage.with_remedy()))?;
         let raft_state = raft_end(&member);
         let revision = member.store.revision();
         // Without an export, etcd gets its original files back, which the take-over has kept.

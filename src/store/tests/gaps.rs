@@ -199,3 +199,21 @@ fn gaps_that_overlap_or_are_cut_off_are_refused() {
         assert_eq!(Gaps::decode(&bytes), None, "{numbers:?}");
     }
 }
+
+#[test]
+fn data_for_etcd_are_compacted_only_if_no_write_follows_the_gap() {
+    for (is_passed, is_written) in [(false, false), (true, false), (true, true)] {
+        let mut feed = backup();
+        let Gap { end, .. } = recover(&mut feed, NOW);
+        if is_passed {
+            ok(feed.apply(&Command::Identify(Identify::passing_gap())));
+        }
+        if is_written {
+            write(&mut feed);
+        }
+        feed.store.compact_unwritten_gap().unwrap();
+        let view = feed.view();
+        assert_eq!(view.last_written_revision(), if is_written { end.next() } else { end });
+        assert_eq!(view.compacted() == end, !is_written);
+    }
+}

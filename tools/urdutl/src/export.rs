@@ -66,6 +66,7 @@ pub(crate) fn run(args: &Args, out: &mut impl Write) -> Result<(), Failure> {
     }
     // Replace the members in the store, in memory only.
     store.begin_cluster_without_gap(&new_members)?;
+    store.compact_unwritten_gap()?;
     let owner = Owner { member: new_identity.member_id, cluster: new_identity.cluster_id };
     let view = store.view();
     new_member::write(&view, owner, !args.without_v2, &args.to).map_err(Failure::unusable)?;

@@ -310,7 +310,7 @@ fn a_restore_branches_where_the_snapshot_was_taken() {
 }
 
 #[test]
-fn a_snapshot_keeps_the_gaps_and_a_revision_that_has_passed_one() {
+fn a_snapshot_keeps_the_gaps_and_the_revision_of_the_last_write() {
     let mut feed = Feed::new();
     feed.store.restore_history(&ClusterHistory::new(Origin(7), Timeline(1))).unwrap();
     feed.put(b"a", b"1", 0);
@@ -322,8 +322,9 @@ fn a_snapshot_keeps_the_gaps_and_a_revision_that_has_passed_one() {
     for command in [Command::Identify(Identify::default()), pass, write] {
         feed.apply(&command);
         let copy = restored(&mut feed.store, 0);
-        assert_eq!((copy.revision(), copy.gaps()), (feed.store.revision(), feed.store.gaps()));
-        assert_eq!(copy.view().hash_kv(Revision(0)), feed.store.view().hash_kv(Revision(0)));
+        let revision = feed.store.view().last_written_revision();
+        assert_eq!((copy.revision(), copy.gaps()), (revision, feed.store.gaps()));
+        assert_eq!(copy.view().hash_kv(revision), feed.store.view().hash_kv(revision));
     }
 }
 

@@ -30,6 +30,13 @@ eventually is_compacted 2 && ! is_compacted 3 && is_compacted 9 || wrong "the st
 recover
 timeout 30 etcdctl watch key --rev $(($(revision 0) + 9)) 2>&1 | grep -q compacted || wrong "the gap is not passed"
 eventually is_copied || wrong "the standby does not pass the gap: $(at 1 migrate status)"
-at 1 migrate finish >"$T/out" 2>&1 || wrong "no switch: $(cat "$T/out")"
 [ "$(grep -c 'copying a snapshot' "$T/m1.log")" = 1 ] || wrong "the standby has made a new copy"
+
+recover
+lost=$(($(revision 0) + 9))
+eventually is_compacted $lost && at 0 compaction $lost >/dev/null || wrong "the standby does not learn of the gap"
+eventually is_copied || wrong "the standby does not follow a compaction across the gap: $(at 1 migrate status)"
+put five
+eventually is_copied || wrong "the standby does not copy the write after that compaction"
+eventually at 1 migrate finish >"$T/out" 2>&1 || wrong "no switch: $(cat "$T/out")"
 right
