@@ -21,12 +21,14 @@ const OPTION_PACKAGES: [&str; 4] =
     ["google.api", "google.protobuf", "grpc.gateway.protoc_gen_openapiv2.options", "versionpb"];
 
 /// The only fields that etcd does not have. Its clients ignore them.
-const OWN_FIELDS: [&str; 8] = [
+const OWN_FIELDS: [&str; 10] = [
     "StatusResponse.urdClusterVersion",
     "StatusResponse.urdHistory",
     "StatusResponse.urdIsStandby",
     "StatusResponse.urdReportsV2Data",
     "StatusResponse.urdHasV2Data",
+    "StatusResponse.urdGaps",
+    "WatchResponse.urdGaps",
     "Member.urdAutoPromote",
     "MemberAddRequest.urdAutoPromote",
     "SnapshotRequest.urdSerializable",

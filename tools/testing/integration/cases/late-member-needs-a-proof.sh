@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # A cluster begins with two of three members. The third waits while one of those is down, because it may have had another
 # disk. It needs no response from that member once a leader can commit its directory.
+# shellcheck disable=SC2317 # `eventually` calls functions.
 . "$(dirname "$0")/preamble.sh"
 export ETCD_BOOTSTRAP_WITH=majority
 

@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
 # --force-new-cluster stays set after a recovery. It must act again only after a start without it.
+# shellcheck disable=SC2015,SC2317 # `wrong` applies if either step fails, and `eventually` calls functions.
 . "$(dirname "$0")/preamble.sh"
 reads() { [ "$(at "$1" get account --print-value-only 2>/dev/null)" = "$2" ]; }
 has_members() { [ "$(at 0 member list 2>/dev/null | wc -l)" = "$1" ]; }

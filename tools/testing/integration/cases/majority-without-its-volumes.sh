@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
 # Two members start before their volumes are mounted, while the third is down. They must wait, and say for whom.
+# shellcheck disable=SC2015,SC2317 # `wrong` applies if either step fails, and `eventually` calls functions.
 . "$(dirname "$0")/preamble.sh"
 has_account() { [ "$(at "$1" get account --print-value-only 2>/dev/null)" = 1000 ]; }
 
