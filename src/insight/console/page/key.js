@@ -48,13 +48,15 @@ export function openKey(container, key) {
     describe(kv);
     const edit = (value) => (editing = editor(body, kv, reload, value));
     const older = history(kv, isWritable && edit);
+    // Events can overtake the response to the deletion.
+    const ondeleted = (revision) => revision > shown && showDeleted(revision, kv);
     body.replaceChildren(
       h(
         "div",
         { class: "actions" },
         isWritable && button("Edit", () => edit(kv.value)),
         h("a", { class: "button", href: to("watch", key) }, "Watch"),
-        isWritable ? remover(kv, (revision) => showDeleted(revision, kv)) : h("span", { class: "note" }, "Read only"),
+        isWritable ? remover(kv, ondeleted) : h("span", { class: "note" }, "Read only"),
       ),
       viewer(kv.value),
       older,
