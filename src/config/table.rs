@@ -192,7 +192,7 @@ pub(super) const FLAGS: &[Flag] = &[
     used(Member, "restore-identity", Text, "",
         "File containing the age private key that decrypts the archive at --restore-from."),
     used(Member, "restore-timeline", Text, "",
-        "Timeline for --restore-from, as shown by `urdutl archive list` (empty: the latest). With a snapshot, the one to discard."),
+        "Archive timeline to restore (empty: the latest), or to discard when restoring a snapshot."),
     used(Member, "config-file", Text, "",
         "Path to a YAML configuration file. It replaces etcd's flags and variables."),
     used(Clustering, "initial-advertise-peer-urls", Urls, DEFAULT_PEER_URL,

@@ -13,8 +13,11 @@ has_version() { curl -sm 3 "http://127.0.0.1:$((C + 10 * $1))/version" | grep -q
 has_alarm() { at 0 alarm list 2>/dev/null | grep -q CORRUPT; }
 
 URD=$ETCD start_members 012
-eventually at 0 role add role-0 >/dev/null 2>&1 && at 0 lease grant 123456789 >/dev/null && at 0 lease grant 70 >/dev/null || wrong "etcd takes no role or lease"
-at 0 user add user:secret >/dev/null || wrong "etcd takes no user"
+# These calls cannot be repeated after a timeout.
+patiently() { at 0 --command-timeout 60s "$@" >/dev/null; }
+for n in 0 1 2; do eventually at $n get key >/dev/null 2>&1 || wrong "etcd's m$n does not start"; done
+patiently role add role-0 && patiently lease grant 123456789 && patiently lease grant 70 || wrong "etcd takes no role or lease"
+patiently user add user:secret || wrong "etcd takes no user"
 eventually at 0 put key written-0 >/dev/null 2>&1 || wrong "etcd takes no write"
 for n in 0 1 2; do eventually has_value $n written-0 || wrong "etcd's m$n lacks the write"; done
 # etcd logs its cluster version at some point, which must not be between two stops.

@@ -1,6 +1,6 @@
 #!/bin/bash
 # A snapshot is restored twice without options, and nobody restarts the clients. Those that have seen lost revisions get an error. The
-# restored history stays readable, and neither Urd nor an etcd that is restored from it uses a revision again.
+# restored history stays readable, and neither Urd nor an etcd that gets its export uses a revision again.
 # shellcheck disable=SC2015,SC2317 # `wrong` applies if either step fails, and `eventually` calls functions.
 . "$(dirname "$0")/preamble.sh"
 PATH=$(dirname "$URD"):$PATH
@@ -44,9 +44,15 @@ restore
 [ "$(revision)" = 3 ] || wrong "the restored revision is $(revision)"
 [ "$(put again)" -gt "$first" ] && is_lost $((first + 1)) || wrong "the second restore repeats the revisions of the first"
 
+restore
+stop
+urdutl export --data-dir "$T/data" --to "$T/exported" >"$T/out" 2>&1 || wrong "$(last_words "$T/out")"
+run etcd --name m --data-dir "$T/exported" "${URLS[@]}" "${FIRST[@]}"
+healthy && [ "$(put etcd)" -gt "$first" ] || wrong "etcd goes back before the gap: $(last_words)"
+
 stop
 etcdctl snapshot restore "$T/passed" --name m --data-dir "$T/etcd" "${FIRST[@]}" >"$T/out" 2>&1 || wrong "$(last_words "$T/out")"
 run etcd --name m --data-dir "$T/etcd" "${URLS[@]}" "${FIRST[@]}"
 healthy && [ "$(urdctl get '' --prefix | xargs)" = 'key kept' ] || wrong "etcd does not serve the snapshot: $(last_words)"
-[ "$(put etcd)" -gt "$lost" ] || wrong "etcd goes back before the gap"
+[ "$(revision)" = 3 ] || wrong "etcd is not at the revision of the last write"
 right

@@ -115,7 +115,7 @@ mod tests {
     #[test]
     fn no_disaster_loses_or_confuses_data() {
         let mut counts = DisasterCounts::new();
-        for seed in 0..100 {
+        for seed in 0..110 {
             let found = run(seed).unwrap_or_else(|violation| panic!("seed {seed}: {violation}"));
             found.into_iter().for_each(|(event, count)| *counts.entry(event).or_default() += count);
         }
