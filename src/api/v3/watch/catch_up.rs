@@ -88,7 +88,7 @@ impl WatchHub {
     /// done, in the units of [`STEP_BYTES`].
     pub fn read_history(&mut self, stream: usize, view: &View, capacity: usize) -> Checked<usize> {
         self.end_forbidden_watchers(view);
-        self.end_watchers_if_next_is_compacted(stream, view);
+        self.drop_unsendable_events(stream, view);
         Ok(self.search(stream, view)? + self.load(stream, view, capacity)?)
     }
 
@@ -100,7 +100,11 @@ impl WatchHub {
             self.searches(stream).take(STEP_WATCHERS_MAX).map(|(_, search)| search).collect();
         let loads: Vec<(Selection, Vec<ChangeSpan>)> = (hub_stream.outbox.next_to_load())
             .take(STEP_BYTES / CHANGE_COST_BYTES)
-            .map(|batch| (self.selection_of(stream, batch).clone(), batch.content.spans().to_vec()))
+            .filter_map(|batch| {
+                // The events of cancelled watchers are dropped only by the real read.
+                let watcher = batch.unserved().iter().find_map(|id| hub_stream.watchers.get(id))?;
+                Some((self.groups.selection(watcher.group).clone(), batch.content.spans().to_vec()))
+            })
             .collect();
         let view = view.clone();
         move || {

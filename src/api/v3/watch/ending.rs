@@ -3,8 +3,9 @@
 //! While authentication is enabled, each watcher belongs to a user. When users or roles change, the
 //! hub ends the watchers whose user may no longer read their range, before it reads or sends events.
 //!
-//! Events that are not encoded cannot be sent once their watcher is gone, so they are dropped first,
-//! with all its later events. That reads the whole outbox, so the watchers of a stream end together.
+//! Events that are not encoded cannot be sent once their watcher is gone, so they are dropped, with all
+//! its later events. That reads the whole outbox, so the server ends the watchers of a stream
+//! together. A client cancels them one by one, so their events stay until the stream reaches them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -39,19 +40,21 @@ impl WatchHub {
     /// As in etcd, an unknown id gets no response.
     pub fn cancel(&mut self, stream: usize, id: i64, newest_revision: Revision) {
         let hub_stream = &mut self.streams[stream];
-        let mut dropped = Dropped::default();
         if hub_stream.reserved_ids.remove(&id) {
             self.reserved_id_count -= 1;
         } else if hub_stream.watchers.contains_key(&id) {
-            if hub_stream.outbox.has_stored_events() {
-                dropped = hub_stream.outbox.drop_events(|batch, it| it == id && batch.is_stored());
-            }
+            hub_stream.outbox.abandon(id);
             self.forget(WatcherId { stream, id });
         } else {
             return;
         }
         let response = self.cancellation(id, newest_revision);
         self.streams[stream].outbox.push(&response);
+        self.charge_watchers();
+    }
+
+    pub(super) fn drop_abandoned_events(&mut self, stream: usize) {
+        let dropped = self.streams[stream].outbox.drop_events(|_, _| false);
         self.finish_ending(stream, &dropped);
     }
 
@@ -105,7 +108,12 @@ impl WatchHub {
         self.reserved_id_count += hub_stream.reserve_ended_id(id);
     }
 
-    pub(super) fn end_watchers_if_next_is_compacted(&mut self, stream: usize, view: &View) {
+    /// Ensures that the next response does not need a watcher that has ended, or compacted events.
+    pub(super) fn drop_unsendable_events(&mut self, stream: usize, view: &View) {
+        let outbox = &self.streams[stream].outbox;
+        if outbox.next_stored_revision().is_some() && !outbox.abandoned_ids().is_empty() {
+            self.drop_abandoned_events(stream);
+        }
         let next_revision = self.streams[stream].outbox.next_stored_revision();
         if next_revision.is_some_and(|revision| revision < Horizon::of(view).kept) {
             self.end_compacted_watchers(stream, view);
@@ -151,7 +159,7 @@ impl WatchHub {
         WatchResponse { watch_id, canceled: true, ..self.empty_response(revision) }
     }
 
-    pub(super) fn finish_ending(&mut self, stream: usize, dropped: &Dropped) {
+    fn finish_ending(&mut self, stream: usize, dropped: &Dropped) {
         self.charge_watchers();
         // The stream's other watchers still wait for the answer.
         if dropped.has_progress_response {

@@ -23,6 +23,7 @@ use urd_rpc::fair::{HeldMemory, MemoryBudget, WatcherMemory};
 use urd_rpc::status::Status;
 use urd_store::View;
 
+use super::deliver::STEP_DELIVERIES;
 use super::ending::AuthStamp;
 use super::events::Outgoing;
 use super::groups::{WatcherGroups, WatcherId};
@@ -183,10 +184,17 @@ impl WatchHub {
         self.streams.insert(HubStream::new(self.ledger.clone()))
     }
 
-    pub fn close(&mut self, stream: usize) {
-        let ids: Vec<i64> = self.streams[stream].watchers.keys().copied().collect();
-        for id in ids {
+    /// Removes some watchers of a stream that has ended, and the stream with the last of them.
+    /// Returns false if it has to be called again.
+    #[must_use]
+    pub fn close(&mut self, stream: usize) -> bool {
+        for _ in 0..STEP_DELIVERIES {
+            let Some(&id) = self.streams[stream].watchers.keys().next() else { break };
             self.forget(WatcherId { stream, id });
+        }
+        if !self.streams[stream].watchers.is_empty() {
+            self.charge_watchers();
+            return false;
         }
         self.progress_requests.remove(&stream);
         let closed = self.streams.remove(stream);
@@ -197,6 +205,7 @@ impl WatchHub {
             !self.streams.is_empty() || self.watcher_count == 0,
             "invariant: each counted watcher has a stream"
         );
+        true
     }
 
     /// Sets the waker that is called when a watch stream has responses to send, or lagging watchers
@@ -217,7 +226,7 @@ impl WatchHub {
     /// if [`WatchHub::read_history`] has to load them first.
     pub fn pop(&mut self, stream: usize, view: &View, capacity: usize) -> Option<WatchOutput> {
         self.end_forbidden_watchers(view);
-        self.end_watchers_if_next_is_compacted(stream, view);
+        self.drop_unsendable_events(stream, view);
         let hub_stream = &mut self.streams[stream];
         let (next, event_count) = hub_stream.outbox.take(self.header, capacity)?;
         self.events_sent += event_count as u64;
@@ -306,6 +315,9 @@ impl WatchHub {
                 return self.streams[stream].outbox.push(&refused);
             }
         };
+        if self.streams[stream].outbox.abandoned_ids().contains(&id) {
+            self.drop_abandoned_events(stream);
+        }
         let next_revision = match request.start_revision {
             0 => view.revision().next(),
             start => Revision(start),
@@ -450,7 +462,7 @@ impl WatchHub {
         self.classify_watcher(watcher_id);
     }
 
-    /// Removes a watcher, which must have no stored events in the outbox, unless that is dropped too.
+    /// Removes a watcher. Its stored events must be dropped or abandoned, unless the stream has ended.
     pub(super) fn forget(&mut self, watcher_id: WatcherId) {
         self.unclassify_watcher(watcher_id);
         if let Some(watcher) = self.streams[watcher_id.stream].watchers.remove(&watcher_id.id) {

@@ -11,7 +11,6 @@ use urd_store::gaps::Gap;
 
 use super::groups::WatcherId;
 use super::hub::WatchHub;
-use super::outbox::Dropped;
 use super::stream::{ProgressNotification, Watcher};
 
 /// What a hub knows of the store's newest gap.
@@ -78,13 +77,8 @@ impl WatchHub {
     fn end_lost(&mut self, watcher_id: WatcherId, resume_revision: Revision) {
         let WatcherId { stream, id } = watcher_id;
         // A standby may have copied changes after the gap before it has learned of the gap.
-        let outbox = &mut self.streams[stream].outbox;
-        let dropped = if outbox.has_stored_events() {
-            outbox.drop_events(|_, it| it == id)
-        } else {
-            Dropped::default()
-        };
+        self.streams[stream].outbox.abandon(id);
         self.end_as_compacted(watcher_id, resume_revision);
-        self.finish_ending(stream, &dropped);
+        self.charge_watchers();
     }
 }

@@ -33,7 +33,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_lite::future::{BoxedLocal, or};
+use futures_lite::future::{BoxedLocal, or, yield_now};
 use prost::Message;
 use urd_base::error::{Rejected, Unavailable};
 use urd_proto::etcdserverpb::watch_request::RequestUnion;
@@ -97,7 +97,9 @@ pub fn watch<N: LeaderAccess + WatchAccess>(
         let must_end = async { Err(until_unable_to_serve(&*node, needs_leader).await) };
         let Err(end) = or(must_end, task.run()).await;
         let hub = &node.state().watchers;
-        hub.borrow_mut().close(stream_id);
+        while !hub.borrow_mut().close(stream_id) {
+            yield_now().await;
+        }
         if hub.borrow().is_empty() {
             node.set_watching(false);
         }

@@ -125,6 +125,7 @@ pub(super) enum Next {
 /// What [`Outbox::drop_events`] has dropped.
 #[derive(Debug, Default)]
 pub(super) struct Dropped {
+    /// The watchers that have lost events, without those that had already ended.
     pub(super) watch_ids: BTreeSet<i64>,
     pub(super) has_progress_response: bool,
 }
@@ -166,6 +167,11 @@ impl Queued {
 pub(super) struct Outbox {
     queue: VecDeque<Queued>,
     usage: Usage,
+    /// Watchers that have ended, but may still be named by batches that are not encoded. The
+    /// response that ends each is queued behind those, so the limit on entries bounds this set.
+    abandoned_ids: BTreeSet<i64>,
+    #[cfg(test)]
+    pub(super) drop_count: usize,
     /// The entries are charged here. Encoded events charge themselves.
     ledger: Ledger,
     /// Wakes the stream's task. Each queued response does that.
@@ -183,6 +189,9 @@ impl Outbox {
         Self {
             queue: VecDeque::new(),
             usage: Usage::default(),
+            abandoned_ids: BTreeSet::new(),
+            #[cfg(test)]
+            drop_count: 0,
             ledger,
             waker: WakerSlot::default(),
         }
@@ -317,14 +326,28 @@ impl Outbox {
         Some(batch.content.spans().first()?.revision())
     }
 
-    pub(super) fn has_stored_events(&self) -> bool {
-        self.usage.stored_batches > 0
+    /// Has the next [`Outbox::drop_events`] drop an ended watcher's events, from the first that is
+    /// not encoded. It must run before such events are loaded or sent, and before `id` is reused.
+    pub(super) fn abandon(&mut self, id: i64) {
+        if self.usage.stored_batches > 0 {
+            self.abandoned_ids.insert(id);
+        }
+    }
+
+    pub(super) fn abandoned_ids(&self) -> &BTreeSet<i64> {
+        &self.abandoned_ids
     }
 
     /// Drops each watcher's events from the first batch that `is_lost` for it, and the progress
     /// notifications that would imply that they were sent. This reads the whole queue, so call it
     /// once for all watchers.
     pub(super) fn drop_events(&mut self, is_lost: impl Fn(&Batch, i64) -> bool) -> Dropped {
+        #[cfg(test)]
+        (self.drop_count += 1);
+        let abandoned_ids = std::mem::take(&mut self.abandoned_ids);
+        let is_lost = |batch: &Batch, id| {
+            (batch.is_stored() && abandoned_ids.contains(&id)) || is_lost(batch, id)
+        };
         let mut dropped = Dropped::default();
         self.queue.retain_mut(|queued| match queued {
             Queued::Response { progress_of: Some(NO_WATCH_ID), .. } => {
@@ -351,6 +374,7 @@ impl Outbox {
             queue.iter().for_each(|queued| self.charge(queued));
             self.queue = queue;
         }
+        dropped.watch_ids.retain(|id| !abandoned_ids.contains(id));
         dropped
     }
 

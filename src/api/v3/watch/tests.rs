@@ -557,7 +557,7 @@ fn closed_streams_leave_nothing() {
         world.watch(*stream, WatchCreateRequest { start_revision: 100, ..on("k", "") });
     }
     for stream in streams {
-        world.hub.close(stream);
+        while !world.hub.close(stream) {}
     }
     assert!(world.hub.is_empty());
     world.put("k", "v");

@@ -199,7 +199,7 @@ fn watchers_are_limited_by_memory_but_a_modest_stream_still_gets_one() {
     assert!(refused.iter().all(|it| it.created && it.cancel_reason.contains("too many watchers")));
     world.watch(modest, on("k", ""));
     assert!(!world.receive(modest)[0].canceled);
-    world.hub.close(greedy);
+    while !world.hub.close(greedy) {}
     (0..100).for_each(|nth| world.watch(modest, on(&nth.to_string(), "")));
     assert_eq!(world.hub.watched().watchers, 101);
 }
@@ -254,6 +254,56 @@ fn a_standby_cancels_a_current_watcher_before_it_installs_a_new_copy() {
         step(Step::Snapshot(SourceSnapshot { revision: 5, compacted: 3 })),
     ]);
     assert_eq!(world.receive(stream).last().map(|it| it.compact_revision), Some(6));
+}
+
+/// A stream whose `watchers` have each missed one event, which is queued but not loaded.
+fn stream_with_unread_events(world: &mut World, watchers: usize) -> usize {
+    let start_revision = world.next_revision();
+    world.put_each((0..watchers).map(|nth| format!("k{nth}")));
+    let stream = world.hub.open();
+    for nth in 0..watchers {
+        world.watch(stream, WatchCreateRequest { start_revision, ..on(&format!("k{nth}"), "") });
+    }
+    while world.hub.needs_history(stream) {
+        world.read(stream);
+    }
+    stream
+}
+
+#[test]
+fn cancelling_many_watchers_reads_the_outbox_once() {
+    let mut world = World::new();
+    let stream = stream_with_unread_events(&mut world, 2000);
+    let view = world.store.view();
+    world.hub.request_progress(stream);
+    (1..2000).for_each(|id| world.hub.cancel(stream, id, view.revision()));
+    let received = world.receive(stream).split_off(2000);
+    assert_eq!(world.hub.streams[stream].outbox.drop_count, 1);
+    assert_eq!(short(&received), ["+k0@2=v"]);
+    assert_eq!(received.iter().filter(|it| it.canceled).count(), 1999);
+    let progress: Vec<_> = received.iter().map(|it| it.watch_id == -1).collect();
+    assert_eq!(progress.iter().position(|it| *it), Some(received.len() - 1));
+}
+
+#[test]
+fn a_reused_id_gets_only_the_events_of_its_new_watcher() {
+    let mut world = World::new();
+    let stream = stream_with_unread_events(&mut world, 2);
+    world.hub.cancel(stream, 1, world.store.revision());
+    world.watch(stream, WatchCreateRequest { watch_id: 1, start_revision: 2, ..on("k0", "") });
+    assert_eq!(short(&world.receive(stream)), ["+k0@2=v", "+k0@2=v"]);
+}
+
+#[test]
+fn a_stream_with_many_watchers_closes_in_steps() {
+    let mut world = World::new();
+    let stream = world.hub.open();
+    (0..5000).for_each(|_| world.watch(stream, on("k", "")));
+    assert!(!world.hub.close(stream));
+    world.put("k", "1");
+    while !world.hub.step(&world.store.view()).unwrap() {}
+    while !world.hub.close(stream) {}
+    assert!(world.hub.is_empty());
 }
 
 /// What a watcher of the random test has asked for and received.
