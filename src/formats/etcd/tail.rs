@@ -17,7 +17,8 @@ use super::wal::message::{Position, WalEntry};
 
 /// Applies the entry at `position` to the store, and returns an entry of etcd with the same effect.
 /// `None` if that would take more than one request of etcd, or would change users, members or v2's
-/// keys.
+/// keys. Also if it closes a [gap](urd_store::gaps), because a member that has committed the entry
+/// gives etcd a higher revision.
 ///
 /// # Panics
 /// If the entry does not follow the store's last one.
@@ -28,7 +29,11 @@ pub fn translate(
 ) -> Checked<Option<WalEntry>> {
     let Position { index, term } = position;
     let revision_before = store.revision();
+    let had_open_gap = store.gaps().is_open();
     let outcomes = store.apply(Index(index), Term(term), batch)?;
+    if had_open_gap && !store.gaps().is_open() {
+        return Ok(None);
+    }
     let has_changed_keys = store.revision() != revision_before;
     let mut writes = Vec::new();
     for (command, outcome) in batch.commands().iter().zip(&outcomes) {
@@ -101,6 +106,18 @@ mod tests {
 
     use super::*;
     use crate::etcd::import::request::{EntryContent, Hashing};
+
+    #[test]
+    fn the_entry_that_closes_a_gap_is_not_translated() {
+        let mut store = Store::new();
+        store.begin_cluster(&[]).unwrap();
+        let closing = urd_store::history::Identify::default().with_time(std::time::Duration::ZERO);
+        let batch = BatchBuilder::of_command(&Command::Identify(closing)).finish();
+        let batch = Batch::decode(batch).unwrap();
+        let mut is_translated =
+            |index| translate(&mut store, Position { index, term: 1 }, &batch).unwrap().is_some();
+        assert_eq!([is_translated(1), is_translated(2)], [false, true]);
+    }
 
     #[test]
     fn an_entry_is_translated_if_one_request_at_most_changes_data() {
