@@ -74,6 +74,7 @@ pub(crate) async fn run(global: &Global, args: HistoryArgs) -> Result<(), Failur
     let watch_from = |revision| ResumingWatch::new(Rc::clone(&client), span.watch(revision));
     // Only newer servers restrict `Status`.
     let status = client.call(&STATUS, &pb::StatusRequest {}).await;
+    let has_gaps = status.as_ref().is_ok_and(|it| !it.urd_gaps.is_empty());
     let interval = status.map_or(PROGRESS_INTERVAL, |it| progress_interval(&it.version));
     let mut watch_stream = watch_from(next_revision);
     while next_revision <= last_revision {
@@ -83,6 +84,11 @@ pub(crate) async fn run(global: &Global, args: HistoryArgs) -> Result<(), Failur
             eprintln!("The changes before revision {oldest_kept} are compacted.");
             next_revision = oldest_kept;
             watch_stream = watch_from(oldest_kept);
+        } else if oldest_kept != 0 && has_gaps {
+            return Err(Failure::error(format!(
+                "revision {next_revision} is compacted, or a recovery has lost it: the history continues at revision \
+                 {oldest_kept}. Omit --from-revision to list all changes that are left"
+            )));
         } else if oldest_kept != 0 {
             return Err(Failure::error(format!(
                 "revision {next_revision} is compacted: the history begins at revision {oldest_kept}. An archive has older \
