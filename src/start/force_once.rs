@@ -1,13 +1,14 @@
 //! `--force-new-cluster` acts only at the first of consecutive starts that have the flag.
 //!
 //! A flag that was left in a unit file would otherwise discard the writes that the other members
-//! have taken while this one was down.
+//! have taken while this one was down. It would also split a restored cluster, so a restore of
+//! several members creates their directories with the flag spent.
 
 use std::path::Path;
 
 use crate::data_dir::{self, DataDirError, io_error};
 
-/// The marker in the state directory that says that the last start had the flag.
+/// The marker in the state directory that says that the next start must ignore the flag.
 const MARKER: &str = "forced";
 
 /// Whether a start that has the flag must ignore it.
@@ -15,8 +16,9 @@ pub(crate) fn is_spent(state_dir: &Path) -> bool {
     let is_spent = state_dir.join(MARKER).exists();
     if is_spent {
         tracing::warn!(
-            "ignoring --force-new-cluster, because the last startup had it too: remove the flag. \
-             To force the cluster again, start this member once without it, and then with it"
+            "ignoring --force-new-cluster, because the last startup had it too, or the data have \
+             just been restored: remove the flag. To force the cluster, start this member once \
+             without it, and then with it"
         );
     }
     is_spent

@@ -34,7 +34,7 @@ use crate::admission_io::disk_file;
 use crate::data_dir::{
     self, CHECKPOINT_FILE, DataDir, StoredIdentity, etcd_paths, io_error, log_move, log_owner, sync,
 };
-use crate::{bootstrap, contents};
+use crate::{bootstrap, contents, force_once};
 
 /// The directories and the identity of a new member.
 #[derive(Clone, Debug)]
@@ -177,6 +177,9 @@ impl NewMember {
         let directory_id = disk_file::random_directory_id(&self.state_dir())?;
         let record = DirectoryIdentity::of_restored(directory_id, &store)?;
         disk_file::write(&self.state_dir(), &record)?;
+        if self.target.identity.initial_members.len() > 1 {
+            force_once::spend(&self.state_dir())?;
+        }
         let hard_state =
             HardState { term: store.term().0, commit: store.applied().0, ..HardState::default() };
         self.finish_with(Some(store), &hard_state, &[])

@@ -218,6 +218,7 @@ fn start(
     // unchanged.
     let try_ports = || Listeners::open(config, &certificates, stop).map(drop);
     let mut expects_data = false;
+    let mut force_new_cluster = config.force_new_cluster;
     match data_step {
         DataStep::InPlace(etcd_data) => {
             try_ports()?;
@@ -228,6 +229,11 @@ fn start(
             try_ports()?;
             restoring::run(config, start)?;
             expects_data = true;
+            if has_force_flag {
+                force_new_cluster &= !force_once::is_spent(&config.state_dir());
+            } else {
+                force_once::rearm(&config.state_dir())?;
+            }
             contents::prepare(config, &mut data_dir)?;
         }
         DataStep::BeginEmpty => expects_data = restoring::require_empty_archive(config, start)?,
@@ -246,6 +252,7 @@ fn start(
     }
 
     // Step 4: read the member's identity, or derive it at a first start.
+    let config = &Config { force_new_cluster, ..config.clone() };
     let claim = IdentityClaim::find(config, &data_dir, expects_data, start)?;
     let force_new_cluster = config.force_new_cluster && claim.has_data();
     let config = &Config { force_new_cluster, ..config.clone() };

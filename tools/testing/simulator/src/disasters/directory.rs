@@ -115,7 +115,14 @@ impl MachineDirectory {
             .await
         };
         drive(&disk, write).expect("the disk has power").expect("the disk has space");
-        Self { disk, record: Some(record), membership: Some(membership), ..Self::empty() }
+        let has_force_marker = membership.members.len() > 1;
+        Self {
+            disk,
+            record: Some(record),
+            membership: Some(membership),
+            has_force_marker,
+            ..Self::empty()
+        }
     }
 
     /// Whether the directory belongs to a log, or has restored data.
