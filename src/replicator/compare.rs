@@ -131,7 +131,7 @@ impl<M: MigratingMember> Replicator<M> {
         while unreadable.next() < readable {
             let middle = Revision(unreadable.0 + (readable.0 - unreadable.0) / 2);
             // A lost revision is never readable, but it is compacted only together with its gap.
-            if self.is_readable(gaps.losing(middle).map_or(middle, |gap| gap.after)).await? {
+            if self.is_readable(gaps.losing(middle).map_or(middle, |gap| gap.confirmed)).await? {
                 readable = middle;
             } else {
                 unreadable = middle;

@@ -70,6 +70,10 @@ impl<M: MigratingMember> Replicator<M> {
             return Ok(false);
         }
         self.next_hash_comparison.set(self.member.now() + HASH_INTERVAL);
+        self.has_same_hash(copied).await
+    }
+
+    pub(crate) async fn has_same_hash(&self, copied: Revision) -> Result<bool, Interruption> {
         let hash_at = |Revision(revision)| {
             let request = HashKvRequest { revision };
             self.client.unary_within::<_, HashKvResponse>(HASH_INTERVAL, Method::HashKv, request)

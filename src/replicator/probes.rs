@@ -5,6 +5,7 @@ use urd_base::ids::Revision;
 use urd_proto::etcdserverpb::{RangeRequest, RangeResponse, StatusRequest, StatusResponse};
 use urd_rpc::method::Method;
 use urd_rpc::status::Status;
+use urd_store::migration::Divergence;
 
 use super::host::MigratingMember;
 use super::interruption::Interruption;
@@ -21,7 +22,16 @@ impl<M: MigratingMember> Replicator<M> {
         match self.is_readable(revision).await {
             Ok(true) => Ok(()),
             Ok(false) => Err(match self.source_gaps().await?.losing(revision) {
-                Some(gap) => Interruption::Lost { found: gap.after, copied: revision },
+                // The source has kept this revision without knowing whether it was committed. If
+                // the copy has the same, a new copy loses nothing.
+                Some(gap)
+                    if !gap.skips(revision)
+                        && self.progress_while_following()?.divergence() != Divergence::Data
+                        && self.has_same_hash(revision).await? =>
+                {
+                    Interruption::Compacted
+                }
+                Some(gap) => Interruption::Lost { found: gap.confirmed, copied: revision },
                 None => Interruption::Compacted,
             }),
             // etcd is before a revision that was copied from it, so it has lost data.

@@ -361,7 +361,8 @@ mod tests {
     #[test]
     fn a_gap_of_the_source_is_no_compaction() {
         let mut collector = ChangeCollector::new(Revision(4), 1 << 20);
-        collector.gaps = Gaps::decode([0_u64, 5, 50].map(u64::to_le_bytes).as_flattened()).unwrap();
+        collector.gaps =
+            Gaps::decode([0_u64, 0, 0, 5, 5, 50].map(u64::to_le_bytes).as_flattened()).unwrap();
         collector.add_response(response(51, &[5, 51, 51])).unwrap();
         assert_eq!(places(&mut collector), [(5, 0), (51, 0), (51, 1)]);
     }

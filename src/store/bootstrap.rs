@@ -46,6 +46,9 @@ impl Store {
     /// log of the cluster that they came from.
     pub fn begin_cluster_without_gap(&mut self, members: &[Member]) -> Checked<()> {
         self.engine.remove_range(keys::MEMBERS_BEGIN, keys::MEMBERS_END)?;
+        if !self.gaps().is_open() && self.gaps().confirmed().is_some() {
+            self.gaps().with_confirmed(None).replace(&mut self.state.gaps, &mut self.engine)?;
+        }
         let version = if !self.gaps().is_empty() {
             Feature::RevisionGaps.needs()
         } else if self.members().version().has(Feature::ValueChecksums) {
@@ -131,7 +134,7 @@ impl Store {
 
     /// Stores and publishes the gaps that a backup names, as far as they agree with the data.
     pub fn restore_gaps(&mut self, gaps: &Gaps) -> Checked<()> {
-        let gaps = gaps.fitting(&self.engine, &self.state.meta)?;
+        let gaps = gaps.fitting(&self.engine, &self.state.meta)?.with_confirmed(gaps.confirmed());
         gaps.replace(&mut self.state.gaps, &mut self.engine)?;
         self.publish();
         Ok(())

@@ -8,8 +8,12 @@
 //!    earlier, without a change, if a client has to learn that its revision is lost.
 //! 4. A compaction beyond the start of the gap drops it.
 //!
-//! The record has little-endian numbers of 8 bytes: 1 if a gap is open and otherwise 0, and then
-//! `after` and `end` of each closed gap, the oldest first.
+//! If the recovered data end with [unconfirmed](super::unconfirmed) writes, their revisions are lost
+//! too, and the gap is passed as soon as it is closed.
+//!
+//! The record has little-endian numbers of 8 bytes: 1 if a gap is open and otherwise 0, the two
+//! fields of [`Confirmed`] or zeros, and then `confirmed`, `after` and `end` of each closed gap, the
+//! oldest first.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,10 +32,12 @@ const GAPS_MAX: usize = 64;
 /// Leaves room for more writes than any cluster will make.
 const END_MAX: i64 = (NUMBER_MAX / 4 * 3).cast_signed();
 
-/// No change has a revision above `after` and up to `end`. Both have the same data, and the
-/// revisions strictly between them are *lost*.
+/// No change has a revision above `after` and up to `end`. Both have the same data. The
+/// revisions strictly between `confirmed` and `end` are *lost*.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Gap {
+    /// The last revision that is known to be the same in the lost history. At most `after`.
+    pub confirmed: Revision,
     /// The revision of the recovered data.
     pub after: Revision,
     /// The first write after the recovery gets the revision that follows this one.
@@ -39,9 +45,25 @@ pub struct Gap {
 }
 
 impl Gap {
+    pub fn new(after: Revision, end: Revision) -> Self {
+        Self { confirmed: after, after, end }
+    }
+
     pub fn has_lost(self, revision: Revision) -> bool {
+        self.confirmed < revision && revision < self.end
+    }
+
+    /// Whether this store has never been at `revision`.
+    pub fn skips(self, revision: Revision) -> bool {
         self.after < revision && revision < self.end
     }
+}
+
+/// How far the data had come with the last entry that is known to be committed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Confirmed {
+    pub revision: Revision,
+    pub v2_index: u64,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -49,6 +71,8 @@ pub struct Gaps {
     /// In order, and without overlaps. Only a standby has gaps that begin after its revision.
     closed: Vec<Gap>,
     is_open: bool,
+    /// Set if unconfirmed writes wait for a gap to close.
+    confirmed: Option<Confirmed>,
 }
 
 impl Gaps {
@@ -58,7 +82,12 @@ impl Gaps {
     }
 
     pub fn is_empty(&self) -> bool {
-        self.closed.is_empty() && !self.is_open
+        *self == Self::default()
+    }
+
+    /// `None` unless unconfirmed writes wait for a gap to close.
+    pub fn confirmed(&self) -> Option<Confirmed> {
+        self.confirmed
     }
 
     /// The closed gaps, the oldest first.
@@ -66,10 +95,10 @@ impl Gaps {
         &self.closed
     }
 
-    /// The gap in which `revision` is lost.
+    /// The newest gap in which `revision` is lost.
     #[inline]
     pub fn losing(&self, revision: Revision) -> Option<Gap> {
-        self.closed.iter().copied().find(|gap| gap.has_lost(revision))
+        self.closed.iter().copied().rfind(|gap| gap.has_lost(revision))
     }
 
     /// The highest revision that is known to have the same data as `revision`. The next change
@@ -110,13 +139,19 @@ impl Gaps {
         Self { is_open: true, ..self.clone() }
     }
 
+    pub(super) fn with_confirmed(&self, confirmed: Option<Confirmed>) -> Self {
+        Self { confirmed, ..self.clone() }
+    }
+
     /// Adds `gap`, which replaces those that are not passed at its start.
-    pub(super) fn closed_with(&self, gap: Gap) -> Self {
+    pub(super) fn closed_with(&self, mut gap: Gap) -> Self {
         let mut closed = self.closed.clone();
-        closed.retain(|earlier| earlier.end <= gap.after);
+        for replaced in closed.extract_if(.., |earlier| earlier.end > gap.after) {
+            gap.confirmed = gap.confirmed.min(replaced.confirmed);
+        }
         closed.extend((gap.after < gap.end).then_some(gap));
         closed.drain(..closed.len().saturating_sub(GAPS_MAX));
-        Self { closed, is_open: false }
+        Self { closed, ..Self::default() }
     }
 
     /// `None` if a compaction at `compacted` drops no gap.
@@ -132,20 +167,23 @@ impl Gaps {
         for &gap in &self.closed {
             let next_change = reader.changes(ChangeId::first_of(gap.after.next()))?.peek()?;
             if gap.after >= meta.compacted
-                && !gap.has_lost(meta.revision)
+                && !gap.skips(meta.revision)
                 && next_change.is_none_or(|change| change.revision > gap.end)
             {
                 closed.push(gap);
             }
         }
-        Ok(Self { closed, is_open: false })
+        Ok(Self { closed, ..Self::default() })
     }
 
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = Vec::new();
         put_numbers(&mut bytes, &[self.is_open.into()]);
+        let confirmed = self.confirmed.map(|it| [it.revision.0.cast_unsigned(), it.v2_index]);
+        put_numbers(&mut bytes, &confirmed.unwrap_or_default());
         for gap in &self.closed {
-            put_numbers(&mut bytes, &[gap.after.0.cast_unsigned(), gap.end.0.cast_unsigned()]);
+            let revisions = [gap.confirmed, gap.after, gap.end];
+            put_numbers(&mut bytes, &revisions.map(|it| it.0.cast_unsigned()));
         }
         bytes
     }
@@ -159,20 +197,32 @@ impl Gaps {
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let mut reader = ByteReader { unread: bytes };
         let is_open = reader.u64().filter(|flag| *flag <= 1)? == 1;
+        let confirmed = match reader.numbers()? {
+            [0, 0] => None,
+            [revision @ 1..=NUMBER_MAX, v2_index] => {
+                Some(Confirmed { revision: Revision(revision.cast_signed()), v2_index })
+            }
+            _ => return None,
+        };
         let mut closed = Vec::new();
         let mut earliest = 1;
         while !reader.unread.is_empty() {
-            let [after, end] = reader.numbers()?;
-            if after < earliest || end <= after || end > END_MAX.cast_unsigned() {
+            let [confirmed, after, end] = reader.numbers()?;
+            if !(1..=after).contains(&confirmed)
+                || after < earliest
+                || end <= after
+                || end > END_MAX.cast_unsigned()
+            {
                 return None;
             }
             earliest = end;
             closed.push(Gap {
+                confirmed: Revision(confirmed.cast_signed()),
                 after: Revision(after.cast_signed()),
                 end: Revision(end.cast_signed()),
             });
         }
-        (closed.len() <= GAPS_MAX).then_some(Self { closed, is_open })
+        (closed.len() <= GAPS_MAX).then_some(Self { closed, is_open, confirmed })
     }
 
     pub(super) fn read(reader: &EngineReader) -> Result<Self, StoreFault> {

@@ -120,7 +120,7 @@ impl HashScan {
         let revision = match revision {
             Revision(0) => newest,
             negative @ Revision(..0) => negative,
-            requested => view.state().revision_to_read(requested)?,
+            requested => view.state().check_stored(requested).map(|()| requested)?,
         };
         Ok(Self::up_to(view, revision, compacted))
     }

@@ -60,6 +60,7 @@ pub mod load;
 pub mod members;
 pub mod migration;
 pub mod raw;
+mod unconfirmed;
 pub mod usage;
 pub mod v2;
 pub mod validate;

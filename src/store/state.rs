@@ -11,12 +11,13 @@ use super::alarm::RaisedAlarms;
 use super::auth::Auth;
 use super::count::RangeCountCache;
 use super::fault::{StoreFault, none_if_invalid};
-use super::gaps::{Gap, Gaps};
+use super::gaps::{Confirmed, Gap, Gaps};
 use super::hashed_blocks::CompactedBlocks;
 use super::keys::HAS_COMPRESSED_KEY;
 use super::members::{self, Members};
 use super::meta::StoreMeta;
 use super::migration::{self, Hold, MigrationRecord, Phase};
+use super::unconfirmed;
 use super::v2::{self, V2Meta};
 
 #[derive(Clone, Debug, Default)]
@@ -76,7 +77,16 @@ impl StoreState {
     }
 
     pub(super) fn check_readable(&self, revision: Revision) -> Result<(), Rejected> {
-        if revision < self.meta.compacted || self.gaps.losing(revision).is_some() {
+        if self.gaps.losing(revision).is_some() {
+            return Err(Rejected::Compacted);
+        }
+        self.check_stored(revision)
+    }
+
+    /// Also accepts an [`unconfirmed`] revision, whose hash shows which history it is from.
+    pub(super) fn check_stored(&self, revision: Revision) -> Result<(), Rejected> {
+        let is_skipped = self.gaps.closed().iter().any(|gap| gap.skips(revision));
+        if revision < self.meta.compacted || is_skipped {
             Err(Rejected::Compacted)
         } else if revision > self.meta.revision {
             Err(Rejected::FutureRevision)
@@ -85,15 +95,26 @@ impl StoreState {
         }
     }
 
+    pub(super) fn position(&self) -> Confirmed {
+        Confirmed { revision: self.meta.revision, v2_index: self.v2.index }
+    }
+
     /// Closes the open gap, if any, by the Unix time `now` of a leader.
     pub(super) fn close_gap(&mut self, engine: &mut Engine, now: Duration) -> Checked<()> {
         if !self.gaps.is_open() {
             return Ok(());
         }
         let after = self.meta.revision;
-        let gap = Gap { after, end: self.gaps.next_end(after, now) };
+        let Confirmed { revision, v2_index } = self.gaps.confirmed().unwrap_or(self.position());
+        let gap =
+            Gap { confirmed: revision.min(after), after, end: self.gaps.next_end(after, now) };
         self.gaps.closed_with(gap).replace(&mut self.gaps, engine)?;
-        v2::skip_lost_indexes(engine, &mut self.v2, now)
+        // The store must not stay at a lost revision.
+        if let Some(gap) = self.gaps.losing(after) {
+            self.pass_gap();
+            unconfirmed::rewrite_keys(engine, self, gap.confirmed)?;
+        }
+        v2::skip_lost_indexes(engine, &mut self.v2, v2_index, now)
     }
 
     /// A standby's revision follows that of its source.

@@ -147,7 +147,7 @@ pub async fn replay<D: Disk>(
     let mut restored = Restored::from_base(archive, &files.base, disk).await?;
     restored.apply_logs(archive, &files, target, |_, _| Ok(true)).await?;
     if let RestoreTarget::Revision(lost) = target
-        && let Some(gap) = restored.store.gaps().losing(lost)
+        && let Some(gap) = restored.store.gaps().losing(lost).filter(|gap| gap.skips(lost))
     {
         return Err(RestoreError::Lost { lost, recovered: gap.after });
     }

@@ -77,7 +77,7 @@ pub(super) fn entries(view: &View) -> Option<Vec<(Vec<u8>, Vec<u8>)>> {
         (INDEX.to_vec(), view.applied().0.to_be_bytes().to_vec()),
         (REVISION.to_vec(), view.last_written_revision().0.to_be_bytes().to_vec()),
     ];
-    if !view.gaps().closed().is_empty() {
+    if !view.gaps().closed().is_empty() || view.gaps().confirmed().is_some() {
         entries.push((GAPS.to_vec(), view.gaps().encode()));
     }
     Some(entries)

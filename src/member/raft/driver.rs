@@ -90,31 +90,40 @@ pub struct Driver<D: Disk, P, R> {
     clock: Clock,
 }
 
-/// Loads the unapplied entries into `window`, and applies the committed ones. Returns the bytes
-/// loaded.
+/// Loads the unapplied entries into `window`, and applies the committed ones, or all of them for
+/// `--force-new-cluster`. Returns the bytes loaded.
 fn replay_log<D: Disk>(
     entries: &LogEntries<'_, D>,
     committed: Index,
-    window_entries_max: usize,
+    options: &DriverOptions,
     window: &mut EntryWindow,
     store: &mut Store,
     observer: &mut Option<Box<dyn ApplyObserver>>,
 ) -> Result<usize, Fatal> {
     let mut loaded_bytes = 0;
+    let mut confirmed = None;
     if let Some(observer) = observer {
         replay::report_earlier_entries(entries, store, observer.as_mut())?;
     }
     replay::replay(entries, Index(entries.last()), store, |store, entry| {
         loaded_bytes += entry.data.len();
         window.append(std::slice::from_ref(&entry));
-        if entry.index <= committed.0 {
+        let is_forced = entry.index > committed.0 && options.force_new_cluster;
+        // All durable entries of the only voter are committed.
+        if is_forced && store.members().voter_ids().any(|voter| voter != options.member) {
+            confirmed.get_or_insert_with(|| store.confirmed());
+        }
+        if entry.index <= committed.0 || is_forced {
             replay::apply(store, entry.clone())?;
             replay::report_applied_entry(store, &entry, observer, false);
             // Keep the newest applied entries for lagging followers.
-            window.shrink(store.applied(), window_entries_max, WINDOW_BYTES_MAX);
+            window.shrink(store.applied(), options.window_entries, WINDOW_BYTES_MAX);
         }
         Ok(())
     })?;
+    if let Some(confirmed) = confirmed {
+        store.record_unconfirmed(confirmed)?;
+    }
     Ok(loaded_bytes)
 }
 
@@ -151,23 +160,16 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         }
         let entries = log.entries();
         let last_index = log.last_index();
-        // With `--force-new-cluster`, all durable entries are applied now, so that none can change
-        // the members afterwards.
-        if options.force_new_cluster {
-            hard_state.commit = hard_state.commit.max(last_index);
-        }
         let mut window = EntryWindow::new(checkpoint_index, store.term());
         window.offer_earlier(&replay::terms_up_to(&entries, checkpoint_index)?);
         window.awaits_earlier_entries = log.has_unread_segments();
-        let committed = Index(hard_state.commit);
-        let loaded_bytes = replay_log(
-            &entries,
-            committed,
-            options.window_entries,
-            &mut window,
-            &mut store,
-            &mut observer,
-        )?;
+        let recorded = Index(hard_state.commit);
+        let loaded_bytes =
+            replay_log(&entries, recorded, options, &mut window, &mut store, &mut observer)?;
+        // With `--force-new-cluster`, all durable entries are applied by now, so that none can
+        // change the members afterwards.
+        let committed = recorded.max(store.applied());
+        hard_state.commit = committed.0;
         let log_size =
             LogSize { entries: last_index.saturating_sub(checkpoint_index.0), bytes: loaded_bytes };
         let mut cluster_changes = ClusterChanges::default();
@@ -448,8 +450,8 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         let has_new_term_or_vote =
             ready.hs().is_some_and(|state| self.writer.set_hard_state(state));
         let committed = self.node.committed();
-        // A new commit index alone is written only if it commits a membership change, which is
-        // applied after that write.
+        // A new commit index alone waits for the next write or sync marker, unless it commits a
+        // membership change, which is applied after that write.
         let must_write = ready.must_sync()
             || self.writer.has_unwritten_hard_state()
                 && self.cluster_changes.needs_commit_write(committed);
@@ -539,7 +541,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
     /// Writes a [sync marker](Log::sync_marker) once the log is idle. Call this after each tick,
     /// and run the result like any other log write.
     pub(crate) fn write_sync_marker(&mut self) -> Option<PendingLogWrite> {
-        self.writer.write_sync_marker(self.clock.now_tick)
+        self.writer.write_sync_marker(self.clock.now_tick, !self.node.is_alone())
     }
 
     /// Writes to an idle log, because only a write reveals a stall.

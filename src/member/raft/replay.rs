@@ -153,6 +153,7 @@ pub fn replay_all<D: ReadDisk>(
 
 /// Continues [`replay_all`] with the entries that are not known to be committed, for data that begin
 /// a new cluster. The recorded commit index lags, so clients may have seen these writes succeed.
+/// The store [records](Store::record_unconfirmed) where they begin.
 ///
 /// # Errors
 /// An entry is missing or invalid.
@@ -161,7 +162,9 @@ pub fn replay_uncommitted<D: ReadDisk>(
     store: &mut Store,
 ) -> Result<(), Fatal> {
     if follows(entries, store)? {
+        let confirmed = store.confirmed();
         replay(entries, Index(entries.last()), store, apply)?;
+        store.record_unconfirmed(confirmed)?;
         store.publish();
     }
     Ok(())

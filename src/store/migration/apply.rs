@@ -267,7 +267,7 @@ impl Migrator<'_> {
         let raised_revision =
             checked_revision(request.raised).filter(|it| *it > self.state.meta.revision);
         let raised_revision = raised_revision.ok_or(Rejected::MigrationMismatch)?;
-        let gap = Gap { after: self.state.meta.revision, end: raised_revision };
+        let gap = Gap::new(self.state.meta.revision, raised_revision);
         self.state.meta.revision = raised_revision;
         // The last part of a staged revision will never arrive.
         drop_staged_parts(self.engine, migration)?;

@@ -5,17 +5,19 @@ use std::time::Duration;
 use urd_base::error::Rejected;
 use urd_base::ids::Revision;
 use urd_base::version::Feature;
-use urd_proto::etcdserverpb::RangeRequest;
+use urd_proto::etcdserverpb::compare::{CompareTarget, TargetUnion};
 use urd_proto::etcdserverpb::request_op::Request;
+use urd_proto::etcdserverpb::{Compare, LeaseGrantRequest, PutRequest, RangeRequest, TxnRequest};
 use urd_wal::disk::memory::MemoryDisk;
 
 use super::{Feed, assert_sound, compact, delete, ok, put, range, receive, txn_of};
+use crate::CommandResponse;
 use crate::command::{Batch, BatchBuilder, Command};
 use crate::fingerprint::DataFingerprint;
 use crate::gaps::{Gap, Gaps, number_after_recovery};
 use crate::history::Identify;
 use crate::members::Member;
-use crate::v2::V2ErrorCode;
+use crate::v2::{V2ErrorCode, V2Request, WriteAction};
 
 const NOW: u64 = 1_800_000_000;
 
@@ -58,7 +60,7 @@ fn read(feed: &mut Feed, revision: i64) -> Result<i64, Rejected> {
 fn the_first_write_passes_the_gap_and_the_history_stays_readable() {
     let mut feed = backup();
     let hash = feed.view().hash_kv(Revision(0)).unwrap();
-    let Gap { after, end } = recover(&mut feed, NOW);
+    let Gap { after, end, .. } = recover(&mut feed, NOW);
     assert!(feed.store.members().version().has(Feature::RevisionGaps));
     ok(feed.apply(&Command::DeleteRange(delete("absent", ""))));
     assert_eq!((after, feed.store.revision()), (Revision(4), Revision(4)));
@@ -120,7 +122,7 @@ fn a_recovery_before_the_first_write_extends_the_gap_whatever_the_clock_says() {
         let mut feed = backup();
         let first = recover(&mut feed, NOW);
         let second = recover(&mut feed, seconds);
-        assert_eq!(feed.store.gaps().closed(), [Gap { after: first.after, end: second.end }]);
+        assert_eq!(feed.store.gaps().closed(), [Gap::new(first.after, second.end)]);
         assert!(second.end.0 >= first.end.0 + 900_000, "{seconds}");
     }
 }
@@ -170,7 +172,7 @@ fn counting_back_skips_the_gaps_of_which_only_the_newest_are_kept() {
 #[test]
 fn a_replay_up_to_the_end_of_a_gap_stops_before_the_next_write() {
     let mut feed = backup();
-    let Gap { after, end } = recover(&mut feed, NOW);
+    let Gap { after, end, .. } = recover(&mut feed, NOW);
     let entry = BatchBuilder::of_command(&Command::Put(put("a", "later"))).finish();
     let (index, term) = (feed.index.next(), feed.store.term());
     assert!(feed.store.apply_until(index, term, &Batch::decode(entry).unwrap(), end).unwrap());
@@ -192,9 +194,10 @@ fn v2_skips_its_lost_indexes_too() {
 
 #[test]
 fn gaps_that_overlap_or_are_cut_off_are_refused() {
-    for numbers in
-        [&[][..], &[2], &[0, 5], &[0, 5, 5], &[0, 0, 5], &[0, 1, 5, 4, 9], &[0, 1, 1 << 62]]
-    {
+    let heads = [&[][..], &[2, 0, 0], &[1, 0, 3], &[1, u64::MAX, 3]].map(<[u64]>::to_vec);
+    let gaps =
+        [&[5, 5][..], &[5, 5, 5], &[0, 1, 5], &[3, 2, 5], &[1, 1, 5, 4, 4, 9], &[1, 1, 1 << 62]];
+    for numbers in heads.into_iter().chain(gaps.map(|gaps| [&[0, 0, 0], gaps].concat())) {
         let bytes: Vec<u8> = numbers.iter().flat_map(|it: &u64| it.to_le_bytes()).collect();
         assert_eq!(Gaps::decode(&bytes), None, "{numbers:?}");
     }
@@ -216,4 +219,110 @@ fn data_for_etcd_are_compacted_only_if_no_write_follows_the_gap() {
         assert_eq!(view.last_written_revision(), if is_written { end.next() } else { end });
         assert_eq!(view.compacted() == end, !is_written);
     }
+}
+
+/// Whether a put of `value` succeeds, on the condition that `a` has this mod revision.
+fn swap(feed: &mut Feed, mod_revision: i64, value: &str) -> bool {
+    let compare = vec![Compare {
+        key: "a".into(),
+        target: CompareTarget::Mod.into(),
+        target_union: Some(TargetUnion::ModRevision(mod_revision)),
+        ..Compare::default()
+    }];
+    let txn = TxnRequest { compare, ..txn_of(vec![Request::RequestPut(put("a", value))]) };
+    let before = feed.store.revision();
+    ok(feed.apply(&Command::Txn(txn)));
+    feed.store.revision() > before
+}
+
+fn apply_unconfirmed(feed: &mut Feed, tail: impl FnOnce(&mut Feed)) {
+    let confirmed = feed.store.confirmed();
+    tail(feed);
+    feed.store.record_unconfirmed(confirmed).unwrap();
+}
+
+#[test]
+fn unconfirmed_writes_keep_their_outcomes_and_get_revisions_above_the_gap() {
+    let mut feed = backup();
+    ok(feed.apply(&Command::Put(put("old", "v"))));
+    ok(feed.apply(&Command::LeaseGrant(LeaseGrantRequest { id: 7, ttl: 60 })));
+    let leased = |key, value| Command::Put(PutRequest { lease: 7, ..put(key, value) });
+    apply_unconfirmed(&mut feed, |feed| {
+        assert!(swap(feed, 4, "1") && swap(feed, 6, "2") && !swap(feed, 6, "3"));
+        for command in [leased("z", "1"), leased("y", "1"), leased("z", "2")] {
+            ok(feed.apply(&command));
+        }
+        ok(feed.apply(&Command::Put(put("gone", "v"))));
+        ok(feed.apply(&Command::DeleteRange(delete("gone", ""))));
+    });
+    let hash = feed.view().hash_kv(Revision(12)).unwrap();
+    feed.store = feed.reopen(&MemoryDisk::new(512));
+    let Gap { confirmed, after, end: Revision(end) } = recover(&mut feed, NOW);
+    assert_eq!((confirmed, after), (Revision(5), Revision(12)));
+
+    let view = feed.view();
+    let found = view.range(&range("a", "\0")).unwrap().unwrap().kvs;
+    let found =
+        found.iter().map(|it| (&it.value[..], it.create_revision, it.mod_revision, it.lease));
+    let expected: [(&[u8], _, _, _); 4] = [
+        (b"2", 2, end + 1, 0),
+        (b"v", 5, 5, 0),
+        (b"1", end + 3, end + 3, 7),
+        (b"2", end + 2, end + 2, 7),
+    ];
+    assert_eq!(found.collect::<Vec<_>>(), expected);
+    let read_at =
+        |revision| view.range(&RangeRequest { revision, ..range("a", "") }).unwrap().err();
+    let lost = Some(Rejected::Compacted);
+    assert_eq!([5, 6, 12, 13, end].map(read_at), [None, lost, lost, lost, None]);
+    assert_eq!(view.hash_kv(after).unwrap(), hash);
+    assert!(!swap(&mut feed, 7, "stale") && swap(&mut feed, end + 1, "new"));
+    feed.finish();
+}
+
+#[test]
+fn an_unconfirmed_end_without_writes_leaves_an_ordinary_gap() {
+    let mut feed = backup();
+    apply_unconfirmed(&mut feed, |feed| assert!(!swap(feed, 3, "v")));
+    let gap = recover(&mut feed, NOW);
+    assert_eq!((gap, feed.store.revision()), (Gap::new(Revision(4), gap.end), Revision(4)));
+}
+
+#[test]
+fn the_entry_that_has_closed_a_gap_may_be_unconfirmed_itself() {
+    let mut feed = backup();
+    apply_unconfirmed(&mut feed, |feed| assert!(swap(feed, 4, "v")));
+    feed.store.begin_cluster(&[]).unwrap();
+    apply_unconfirmed(&mut feed, |feed| {
+        elect(feed, NOW);
+        ok(feed.apply(&compact(feed.store.revision().0)));
+    });
+    while !feed.store.run_compaction() {}
+    let rewritten = feed.store.revision();
+    let Gap { confirmed, end, .. } = recover(&mut feed, NOW + 1);
+    assert_eq!(confirmed, Revision(4));
+    assert!(!swap(&mut feed, rewritten.0, "v") && swap(&mut feed, end.0 + 1, "v"));
+    feed.finish();
+}
+
+#[test]
+fn an_unconfirmed_v2_write_matches_no_stale_index() {
+    let set = |feed: &mut Feed, path: &str, prev_index| {
+        let action = if prev_index == 0 { WriteAction::Set } else { WriteAction::CompareAndSwap };
+        let path = path.to_owned();
+        let request = V2Request { action: action.into(), path, prev_index, ..V2Request::default() };
+        matches!(feed.apply(&Command::V2(request)), Ok(CommandResponse::V2(it)) if it.is_ok())
+    };
+    let mut feed = backup();
+    assert!(set(&mut feed, "/old", 0));
+    let index = feed.view().v2_index();
+    apply_unconfirmed(&mut feed, |feed| {
+        assert!(set(feed, "/new", 0) && set(feed, "/new", index + 1));
+    });
+    recover(&mut feed, NOW);
+    assert_eq!(feed.store.revision(), Revision(4));
+    let skipped = feed.view().v2_index();
+    assert!(!set(&mut feed, "/new", index + 2) && set(&mut feed, "/new", skipped));
+    assert!(set(&mut feed, "/old", index));
+    feed.finish();
 }

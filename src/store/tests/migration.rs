@@ -457,7 +457,7 @@ fn a_take_over_branches_from_the_source_or_changes_nothing() {
 }
 
 fn gap(after: i64, end: i64) -> Gap {
-    Gap { after: Revision(after), end: Revision(end) }
+    Gap::new(Revision(after), Revision(end))
 }
 
 #[test]

@@ -27,7 +27,7 @@ pub(super) struct GapState {
 }
 
 impl WatchHub {
-    /// A watcher that starts right after the recovered revision has missed nothing. But one with
+    /// A watcher that starts right after the last confirmed revision has missed nothing. But one with
     /// the options of Kubernetes' watch cache may serve clients that have, and only a new list makes
     /// it refuse their revisions.
     fn is_lost_in(&self, gap: Gap, watcher: &Watcher) -> bool {
@@ -36,12 +36,18 @@ impl WatchHub {
                 && self.groups.selection(watcher.group).options.prev_kv
         };
         gap.has_lost(watcher.next_revision)
-            && (watcher.next_revision > gap.after.next() || feeds_cache())
+            && (watcher.next_revision > gap.confirmed.next() || feeds_cache())
     }
 
     /// Call it for a new watcher with a start revision.
     pub(super) fn end_if_lost(&mut self, watcher_id: WatcherId, view: &View) {
         let watcher = &self.streams[watcher_id.stream].watchers[&watcher_id.id];
+        // A gap that is still open has no end, but its unconfirmed revisions are lost already.
+        if view.gaps().confirmed().is_some_and(|it| watcher.next_revision > it.revision.next())
+            && !watcher.starts_in_future
+        {
+            return self.end_lost(watcher_id, view.revision().next());
+        }
         let gap = view.gaps().losing(watcher.next_revision);
         let Some(gap) = gap.filter(|gap| self.is_lost_in(*gap, watcher)) else { return };
         if gap.end <= view.revision() {

@@ -158,9 +158,24 @@ impl<D: Disk> LogWriter<D> {
 
     /// Starts a sync marker once the log is idle. Without it, recovery would take damage to the
     /// last write for a torn write, and cut it off.
-    pub(super) fn write_sync_marker(&mut self, now_tick: u64) -> Option<PendingLogWrite> {
+    ///
+    /// With `writes_commit`, it first writes the commit index if the log lacks it, so that a forced
+    /// recovery need not treat the last writes as unconfirmed.
+    pub(super) fn write_sync_marker(
+        &mut self,
+        now_tick: u64,
+        writes_commit: bool,
+    ) -> Option<PendingLogWrite> {
         if now_tick.saturating_sub(self.newest_write_tick) < SYNC_MARKER_TICKS || !self.is_idle() {
             return None;
+        }
+        // `has_space` keeps this out of the space that is reserved for votes.
+        if let Some(state) = self.unwritten_hard_state.as_ref().filter(|_| writes_commit)
+            && self.log.has_space(entry::HARD_STATE_BYTES)
+            && let Ok(write) = self.log.append(Some(&entry::encode_hard_state(state)), &[])
+        {
+            self.unwritten_hard_state = None;
+            return Some(self.track_marker(write, now_tick));
         }
         // The log gives none if it ends with a marker already, or cannot write now.
         let marker = self.log.sync_marker()?;

@@ -4,11 +4,13 @@ use std::cell::Cell;
 use std::rc::Rc;
 
 use bytes::Bytes;
+use futures_lite::future::block_on;
 use urd_base::ids::{Index, MemberId, Revision, Term};
 use urd_proto::etcdserverpb::MemberRemoveRequest;
 use urd_store::command::Command;
 
 use super::group::Group;
+use crate::raft::driver::writes::SYNC_MARKER_TICKS;
 use crate::raft::replay::ApplyObserver;
 
 /// Two members, led by member 1.
@@ -488,6 +490,30 @@ fn a_forced_new_cluster_keeps_its_sole_member() {
     group.start(1);
     lead(&mut group, 1);
     group.check_acknowledged();
+}
+
+#[test]
+fn a_forced_member_doubts_only_the_writes_whose_commit_it_has_not_recorded() {
+    for (members, is_idle, expected) in [(2, false, Some(2)), (2, true, None), (1, false, None)] {
+        let mut group = led_by_1_of(members);
+        for value in ["1", "2"] {
+            group.put(1, "a", value);
+            group.deliver(0, 0, 1000);
+        }
+        if is_idle {
+            for _ in 0..SYNC_MARKER_TICKS {
+                group.tick(1);
+                group.deliver(0, 0, 1000);
+            }
+            let write = group.driver(1).write_sync_marker().unwrap();
+            group.driver(1).write_completed(block_on(write.done).unwrap());
+        }
+        group.crash(1);
+        group.start_alone(1);
+        let store = group.driver(1).store();
+        assert_eq!(store.revision(), Revision(3));
+        assert_eq!(store.gaps().confirmed().map(|it| it.revision.0), expected);
+    }
 }
 
 #[test]

@@ -177,7 +177,8 @@ fn fragments_of_the_cluster_are_joined_and_divided_as_each_client_wants() {
 #[test]
 fn the_cluster_sees_each_start_revision_that_a_recovery_has_lost() {
     let mut hub = ProxyWatchHub::default();
-    let gaps = Bytes::copy_from_slice([0_u64, 7, 100].map(u64::to_le_bytes).as_flattened());
+    let gaps =
+        Bytes::copy_from_slice([0_u64, 0, 0, 7, 7, 100].map(u64::to_le_bytes).as_flattened());
     let mut cluster = Cluster { revision: 7, gaps, ..Cluster::default() };
     // The first lost watcher joins a feed before the proxy has learned of the gap.
     for starts in [[3, 20], [4, 30]] {

@@ -72,3 +72,23 @@ fn a_lost_watcher_ends_only_once_the_revision_has_passed_the_gap() {
         assert_eq!(outcome(&mut world, current), (vec![end + 1], 0));
     }
 }
+
+#[test]
+fn a_watcher_that_has_seen_an_unconfirmed_revision_ends() {
+    for is_gap_open in [true, false] {
+        let mut world = World::new();
+        world.put("a", "1");
+        let confirmed = world.store.confirmed();
+        world.put("a", "2");
+        world.put("a", "3");
+        world.store.record_unconfirmed(confirmed).unwrap();
+        world.store.begin_cluster(&[]).unwrap();
+        let close = [Command::Identify(Identify::default().with_time(Duration::ZERO))];
+        world.apply(if is_gap_open { &[] } else { &close });
+        let streams = [3, 4, 5].map(|start| open_from(&mut world, start, false));
+        let end = world.apply(&close).gaps().closed()[0].end.0;
+        let expected =
+            [(vec![3, 4, end + 1], 0), (vec![], if is_gap_open { 5 } else { end }), (vec![], end)];
+        assert_eq!(streams.map(|stream| outcome(&mut world, stream)), expected);
+    }
+}

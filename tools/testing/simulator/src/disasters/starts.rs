@@ -253,7 +253,10 @@ fn open(site: &mut DisasterSite, machine: usize, forces: bool) -> Result<(), Vio
                 .fail(Check::Recovery, format!("machine {machine} does not start: {reason:?}"));
         }
     };
-    let (driver, entries) = opened;
+    let (mut driver, entries) = opened;
+    if forces && driver.publish().gaps().confirmed().is_some() {
+        site.count("forced starts with unconfirmed writes");
+    }
     let log = driver.members().log();
     if forces && let Some(log) = log {
         let own = &mut site.machines[machine];

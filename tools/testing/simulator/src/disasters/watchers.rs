@@ -7,6 +7,7 @@ use bytes::Bytes;
 use fastrand::Rng;
 use prost::Message;
 use urd_base::history::ClusterHistory;
+use urd_base::ids::Revision;
 use urd_proto::etcdserverpb::watch_request::RequestUnion;
 use urd_proto::etcdserverpb::{RangeRequest, WatchCreateRequest, WatchRequest, WatchResponse};
 use urd_proto::mvccpb::KeyValue;
@@ -167,6 +168,11 @@ impl Cache {
     }
 
     fn matches(&self, view: &View) -> bool {
+        // The events of unconfirmed writes are delivered, but their revisions cannot be read.
+        if view.gaps().losing(Revision(self.revision)).is_some_and(|it| self.revision <= it.after.0)
+        {
+            return true;
+        }
         let range = RangeRequest { revision: self.revision, ..all_keys() };
         let found = view.range(&range).expect("the files are sound");
         found.is_ok_and(|found| values(&found.kvs) == self.values)
