@@ -1,7 +1,7 @@
 //! The clients' requests, and what the real cluster has committed and acknowledged. Each put writes
 //! a new key.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -30,6 +30,8 @@ pub(super) struct WriteLedger {
     pub(super) last_read: BTreeMap<usize, CallId>,
     /// Keys and their revisions, in the order of the responses.
     pub(super) acknowledged: Vec<(Bytes, i64)>,
+    /// The keys that a forced recovery writes again, because it did not know them to be committed.
+    rewritten: BTreeSet<Bytes>,
     /// How many writes were acknowledged before each pending read began.
     reads: BTreeMap<CallId, usize>,
 }
@@ -48,6 +50,10 @@ impl WriteLedger {
     /// A forced recovery goes on with `view`, and gives up the later writes.
     pub(super) fn roll_back_to(&mut self, view: &View) {
         self.acknowledged.retain(|(_, revision)| *revision <= view.revision().0);
+        if let Some(confirmed) = view.gaps().confirmed() {
+            let unconfirmed = self.acknowledged.iter().filter(|it| it.1 > confirmed.revision.0);
+            self.rewritten.extend(unconfirmed.map(|(key, _)| key.clone()));
+        }
         self.committed = Index(0);
         self.observe(view);
     }
@@ -92,9 +98,11 @@ impl WriteLedger {
                 let found: BTreeMap<_, _> =
                     response.kvs.iter().map(|it| (&it.key, it.mod_revision)).collect();
                 let mut expected = self.acknowledged.iter().take(count);
-                if let Some(lost) =
-                    expected.find(|(key, revision)| found.get(key) != Some(revision))
-                {
+                let is_kept = |(key, revision): &(Bytes, i64)| {
+                    let is_rewritten = self.rewritten.contains(key);
+                    found.get(key).is_some_and(|it| it == revision || is_rewritten && it > revision)
+                };
+                if let Some(lost) = expected.find(|it| !is_kept(it)) {
                     return NetworkCheck::Durability
                         .fail(format!("a read at machine {machine} lacks the write {lost:?}"));
                 }
