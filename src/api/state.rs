@@ -5,6 +5,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use urd_base::identity::MemberIdentity;
+use urd_memory::Account;
 use urd_rpc::fair::Turns;
 use urd_rpc::slow::SlowCalls;
 
@@ -14,8 +15,9 @@ use super::scrubs::Scrubs;
 use super::v2::hub as v2_hub;
 use super::v3::watch::hub::WatchHub;
 use crate::auth::Authenticator;
-use crate::memory::ServiceMemory;
+use crate::fair_queue::Lanes;
 use crate::migration::Migration;
+use crate::slow_readers::SlowReaders;
 
 pub struct ShardState {
     pub identity: MemberIdentity,
@@ -30,7 +32,11 @@ pub struct ShardState {
     pub sampler: Rc<Sampler>,
     /// Number of running calls of `Diagnostics.Usage`.
     pub usage_scans: Cell<usize>,
-    pub memory: ServiceMemory,
+    /// Pays for what belongs to no one connection, such as the events that watchers share.
+    pub account: Account,
+    pub slow_readers: SlowReaders,
+    /// Calls that write the key of a lock or an election.
+    pub queue_key_lanes: Lanes,
     /// The shard's watchers of the v3 API.
     pub watchers: RefCell<WatchHub>,
     pub v2_watchers: RefCell<v2_hub::V2WatchHub>,

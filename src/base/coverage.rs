@@ -122,8 +122,16 @@ rare_paths! {
         WaitAfterRepeatedRestore: "A restored member waits, because the cluster of an earlier restore has gone on.",
         WaitForMetCluster: "No empty cluster begins, because a newcomer has found its cluster running.",
     }
+    "src/memory" {
+        WaitForMemory: "A grant waits for memory.",
+        TurnOfOldestWaiter: "Others yield to the grant that has waited longest.",
+        WorkStartedAgain: "A sort or a listing frees what it has, and waits for a larger grant.",
+        StalledClientEnded: "The reaper ends a client that holds memory without progress.",
+    }
     "src/api" {
         DamageInRead: "A read for a client or a watcher meets damage.",
+        ViewPinned: "A slow response cannot move to a newer view, and gets a grant for its old one.",
+        ResponseSpilled: "The rest of a slow response goes to a temporary file.",
     }
 }
 

@@ -79,9 +79,10 @@ pub const QUOTA_BYTES_DEFAULT: i64 = 2 << 30;
 /// A checkpoint begins at the latest when the changes since the last one take this many bytes of
 /// memory.
 pub const CHECKPOINT_HEAP_BYTES: u64 = 64 * MIB as u64;
-/// The size of the unwritten changes in memory that triggers a checkpoint.
-pub const fn checkpoint_heap_bytes(memory_limit: u64) -> u64 {
-    let bytes = memory_limit / 16;
+/// The size of the unwritten changes in memory that triggers a checkpoint. Writes are blocked at five
+/// times as much, which must fit into `planned_bytes`.
+pub const fn checkpoint_heap_bytes(planned_bytes: u64) -> u64 {
+    let bytes = planned_bytes / 5;
     if bytes < CHECKPOINT_HEAP_BYTES { bytes } else { CHECKPOINT_HEAP_BYTES }
 }
 /// Pause after a checkpoint that failed because the disk was full.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use urd_base::throttle::Throttle;
-use urd_rpc::fair::MemoryBudget;
+use urd_memory::{Kind, Pool};
 use urd_rpc::{Scope, Service};
 use urd_runtime::{self as runtime, AcceptedTcpStream};
 
@@ -13,8 +13,8 @@ use super::connection::serve;
 use super::connections::Connections;
 use super::descriptors::{self, Shortage};
 use super::listener::{Bound, Listener, ListenerOptions};
+use super::options::CONNECTION_BYTES;
 
-const BUDGET_BYTES_PER_RESERVED_CONNECTION: usize = 256 * 1024;
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// Pause between two warnings about connections that wait for descriptors.
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
@@ -25,7 +25,7 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 pub async fn accept(
     listener: Listener,
     scope: Scope,
-    memory: Arc<MemoryBudget>,
+    memory: Arc<Pool>,
     on_accepted: impl Fn(AcceptedTcpStream),
 ) {
     let mut warning_throttle = Throttle::new(WARNING_INTERVAL);
@@ -57,10 +57,11 @@ pub async fn accept(
     }
 }
 
-/// Listeners for metrics have a larger reserve, so that probes still work when clients wait.
-fn has_spare_memory(scope: Scope, memory: &MemoryBudget) -> bool {
-    let reserve = memory.budget() / BUDGET_BYTES_PER_RESERVED_CONNECTION;
-    memory.admits_connection(if scope == Scope::Metrics { 2 * reserve } else { reserve })
+/// Listeners for metrics may exceed the room a little, so that probes still work when clients wait.
+fn has_spare_memory(scope: Scope, memory: &Pool) -> bool {
+    let room = memory.room(Kind::Connections);
+    let bytes_max = if scope == Scope::Metrics { room + room / 8 } else { room };
+    memory.used(Kind::Connections) + CONNECTION_BYTES <= bytes_max
 }
 
 /// Serves the connections of `listeners` on this executor. Dropping the tasks closes the listeners.

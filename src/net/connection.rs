@@ -92,6 +92,7 @@ async fn serve_http<S: Service>(
         authority: None,
         common_name,
         connection: registration.number,
+        account: control.account.clone(),
     });
     revocation::watch(&stream, listener, control);
     let is_encrypted = stream.is_encrypted();
@@ -234,7 +235,7 @@ async fn detect_protocol(transport: &ClientTransport, control: &Control) -> Opti
 /// Sends the remaining bytes and waits until the client closes its side. Closing a socket with
 /// unread input resets the connection, and the client may then lose the last response.
 async fn linger(transport: &ClientTransport, control: &Control) {
-    if control.must_close.get() {
+    if control.is_ended() {
         return;
     }
     if let Some(Ok(())) = transport.drive(|context| transport.poll_shutdown(context)).await {

@@ -8,30 +8,28 @@
 
 use std::cell::{Cell, RefCell};
 use std::rc::{Rc, Weak};
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use slab::Slab;
 use urd_base::limits;
 use urd_base::signal::Signal;
-use urd_rpc::fair::{HeldMemory, MemoryPressure};
+use urd_memory::reaper::{self, STALL_TICKS, Stall};
+use urd_memory::{Account, Grant, Kind};
 use urd_rpc::slow::{SlowCall, SlowCalls};
 use urd_runtime::{self as runtime, Timer};
 
-use super::control::{ConnectionPhase, Control};
+use super::control::Control;
 use super::deadline::{self, Deadlines};
 use super::descriptors;
 use super::handshakes::Handshakes;
 use super::held_acks::HeldAcks;
-use super::options::{CONNECTION_BYTES, Options, TLS_BYTES};
+use super::options::{CONNECTION_BYTES, FLOOR_BYTES, Options, TLS_BYTES};
 use super::send_buffers::SendBuffers;
 use super::statistics::{Statistics, increase};
 
 /// How long a connection sleeps in [`Connections::continue_later`]. Even the shortest sleep lets
 /// other tasks run and the executor check for I/O.
 const YIELD_PAUSE: Duration = Duration::from_micros(1);
-/// The interval at which a connection looks whether other connections have freed memory.
-const MEMORY_RETRY_PAUSE: Duration = Duration::from_millis(20);
 /// Most idle connections that a shard closes in one tick for their descriptors.
 const EVICTIONS_PER_TICK: usize = 64;
 
@@ -43,8 +41,10 @@ pub struct Connections {
     open_connections: RefCell<Slab<Rc<Control>>>,
     deadlines: Deadlines<Expiry>,
     send_buffers: SendBuffers,
-    paused_at_poll_limit: PausedConnections,
-    paused_for_memory: PausedConnections,
+    /// Connections that one timer task wakes together.
+    yielded: Rc<RefCell<Vec<Rc<Control>>>>,
+    /// The stalls that connections have reported since the last tick.
+    stalls: RefCell<Vec<Stall<Holder>>>,
     held_acks: Rc<HeldAcks>,
     slow_calls: RefCell<Option<Rc<SlowCalls>>>,
     handshakes: Rc<Handshakes>,
@@ -58,39 +58,8 @@ pub struct Connections {
     next_check: Cell<Option<Instant>>,
 }
 
-/// Connections that one timer task wakes together.
-struct PausedConnections {
-    pause: Duration,
-    /// The flag that shows whether a connection is in `list`.
-    is_listed: fn(&Control) -> &Cell<bool>,
-    list: Rc<RefCell<Vec<Rc<Control>>>>,
-}
-
-impl PausedConnections {
-    fn new(pause: Duration, is_listed: fn(&Control) -> &Cell<bool>) -> Self {
-        Self { pause, is_listed, list: Rc::default() }
-    }
-
-    fn add(&self, control: &Rc<Control>) {
-        let Self { pause, is_listed, .. } = *self;
-        if is_listed(control).replace(true) {
-            return;
-        }
-        let is_first = self.list.borrow().is_empty();
-        self.list.borrow_mut().push(Rc::clone(control));
-        if is_first {
-            let list = Rc::clone(&self.list);
-            runtime::spawn_local(async move {
-                Timer::new(pause).await;
-                for control in list.take() {
-                    is_listed(&control).set(false);
-                    control.wake();
-                }
-            })
-            .detach();
-        }
-    }
-}
+/// A connection, or the HTTP/2 stream with this id.
+pub(super) type Holder = (Rc<Control>, Option<u32>);
 
 /// The time as of the last timeout check.
 struct CoarseClock {
@@ -167,8 +136,8 @@ impl Connections {
             open_connections: RefCell::new(Slab::new()),
             deadlines: Deadlines::new(),
             send_buffers: SendBuffers::default(),
-            paused_at_poll_limit: PausedConnections::new(YIELD_PAUSE, |it| &it.has_yielded),
-            paused_for_memory: PausedConnections::new(MEMORY_RETRY_PAUSE, |it| &it.awaits_memory),
+            yielded: Rc::default(),
+            stalls: RefCell::default(),
             held_acks: Rc::default(),
             slow_calls: RefCell::default(),
             handshakes: Rc::default(),
@@ -282,12 +251,14 @@ impl Connections {
             self.clock.advance(Instant::now(), self.options.tick);
             self.clock_wakeup.set();
         }
-        let control = Rc::new(Control::new(self.clock.tick.get()));
+        let account = Account::new(&self.options.memory, FLOOR_BYTES);
+        let bytes = CONNECTION_BYTES + if has_tls { TLS_BYTES } else { 0 };
+        let grant = account.cover(Kind::Connections, bytes);
+        let control = Rc::new(Control::new(self.clock.tick.get(), account));
         let key = self.open_connections.borrow_mut().insert(Rc::clone(&control));
         increase(&self.statistics.accepted, 1);
-        let bytes = CONNECTION_BYTES + if has_tls { TLS_BYTES } else { 0 };
         OpenConnection {
-            _memory_charge: HeldMemory::connection(Arc::clone(&self.options.memory), bytes),
+            _grant: grant,
             connections: Rc::clone(self),
             control,
             key,
@@ -330,21 +301,61 @@ impl Connections {
     /// executor has polled the other sockets. If the connection's task woke itself, the executor
     /// would not poll them for milliseconds.
     pub(super) fn continue_later(&self, control: &Rc<Control>) {
-        self.paused_at_poll_limit.add(control);
+        if control.has_yielded.replace(true) {
+            return;
+        }
+        let is_first = self.yielded.borrow().is_empty();
+        self.yielded.borrow_mut().push(Rc::clone(control));
+        if is_first {
+            let yielded = Rc::clone(&self.yielded);
+            runtime::spawn_local(async move {
+                Timer::new(YIELD_PAUSE).await;
+                for control in yielded.take() {
+                    control.has_yielded.set(false);
+                    control.wake();
+                }
+            })
+            .detach();
+        }
     }
 
-    /// Wakes a connection that waits for the memory pressure to fall. Other shards may free the
-    /// memory, and nothing reports that.
-    pub(super) fn retry_later(&self, control: &Rc<Control>) {
-        self.paused_for_memory.add(control);
+    pub(super) fn report_stall(&self, stall: Stall<Holder>) {
+        if stall.idle_ticks >= STALL_TICKS {
+            self.stalls.borrow_mut().push(stall);
+        }
+    }
+
+    /// Ends the stalled connections and streams whose memory others need.
+    fn reap(&self) {
+        let holders = reaper::choose(&self.options.memory, self.stalls.take());
+        if !holders.is_empty() {
+            tracing::warn!(
+                count = holders.len(),
+                "ending calls or connections whose clients have stalled, because others need their memory"
+            );
+        }
+        for (control, stream) in holders {
+            match stream {
+                Some(id) => control.reaped_streams.borrow_mut().push(id),
+                None => {
+                    self.options.memory.count_refusal();
+                    increase(&self.statistics.timeouts, 1);
+                    control.must_close.set(true);
+                }
+            }
+            control.must_sweep.set(true);
+            control.wake();
+        }
     }
 
     /// Closes up to `count_max` idle connections: first those that have never sent a request, then
     /// the longest idle. It takes at most a quarter of them, since the other shards close some too.
-    fn evict_idle(&self, count_max: usize, tick: u64) {
+    fn evict_idle(&self, count_max: usize, lacks_memory: bool, tick: u64) {
         let open_connections = self.open_connections.borrow();
         let mut idle: Vec<_> = (open_connections.iter())
-            .filter_map(|(_, control)| Some((control.eviction_rank(&self.options, tick)?, control)))
+            .filter_map(|(_, control)| {
+                Some((control.eviction_rank(&self.options, lacks_memory, tick)?, control))
+            })
             .collect();
         idle.sort_unstable_by_key(|(rank, _)| *rank);
         for (_, control) in idle.iter().take(idle.len().div_ceil(4).min(count_max)) {
@@ -355,29 +366,24 @@ impl Connections {
 
     fn check_connections(&self, now: Instant, tick: u64) {
         let memory = &self.options.memory;
-        memory.move_ceiling(now, self.options.tick);
-        let has_stalled_uploads = memory.check_uploads(now, self.options.tick);
-        let may_have_stalled = has_stalled_uploads
-            || memory.waiting_uploads() > 0
-            || memory.pressure() == MemoryPressure::Severe;
-        let is_short_of_streams = memory.is_short_of_streams();
+        memory.tick(now, self.options.tick);
+        self.reap();
+        let excess_bytes = reaper::shortage(memory)[Kind::Connections];
         for (_, control) in self.open_connections.borrow().iter() {
             control.ping_if_silent(&self.options, tick);
             if control.close_if_timed_out(&self.options, tick) {
                 increase(&self.statistics.timeouts, 1);
             }
-            if may_have_stalled && control.has_streams.get()
-                || is_short_of_streams && control.phase() == ConnectionPhase::Http2
-            {
+            if excess_bytes > 0 || control.account.holds_memory_for_calls() || control.is_ended() {
                 control.must_sweep.set(true);
                 control.wake();
             }
         }
         let for_descriptors =
             if descriptors::connections_await_descriptors() { EVICTIONS_PER_TICK } else { 0 };
-        let evictions = memory.connections_excess().div_ceil(CONNECTION_BYTES).max(for_descriptors);
+        let evictions = excess_bytes.div_ceil(CONNECTION_BYTES).max(for_descriptors);
         if evictions > 0 {
-            self.evict_idle(evictions, tick);
+            self.evict_idle(evictions, excess_bytes > 0, tick);
         }
     }
 
@@ -429,12 +435,18 @@ pub(super) struct OpenConnection {
     /// Distinguishes the connections of one shard, from 1 on.
     pub(super) number: u64,
     key: usize,
-    _memory_charge: HeldMemory,
+    _grant: Grant,
 }
 
 impl Drop for OpenConnection {
     fn drop(&mut self) {
         self.connections.open_connections.borrow_mut().remove(self.key);
         self.connections.connection_closed.set();
+        if self.control.account.is_overdrawn() {
+            self.connections.options.memory.count_refusal();
+            tracing::warn!(
+                "closed a connection, because no memory is left for what it holds; raise --memory-limit"
+            );
+        }
     }
 }

@@ -6,10 +6,11 @@ use std::cell::{Cell, RefCell};
 use std::task::{Context, Waker};
 use std::time::Duration;
 
-use urd_rpc::fair::MemoryPressure;
+use urd_memory::Account;
 
 use super::acks::Acks;
-use super::options::{Options, STALL_TICKS};
+use super::options::Options;
+use super::progress::Progress;
 
 /// The stage of a connection's life, which selects its timeout.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -57,9 +58,8 @@ pub(super) struct Control {
     phase: Cell<ConnectionPhase>,
     phase_since: Cell<u64>,
     last_received_tick: Cell<u64>,
-    /// The clock tick in which the socket's send buffer became full. `None` while the socket
-    /// accepts bytes.
-    blocked_since: Cell<Option<u64>>,
+    /// The socket's send buffer is full.
+    is_blocked: Cell<bool>,
     /// The last tick in which the connection began a phase, opened a stream or sent a response.
     last_used_tick: Cell<u64>,
     /// The clock tick at which the client was sent a keepalive ping. `None` if any bytes have
@@ -68,10 +68,9 @@ pub(super) struct Control {
 
     /// The task has reached its per-poll limit, and is queued to be woken again.
     pub(super) has_yielded: Cell<bool>,
-    /// The task waits for the memory pressure to fall, and is queued to be woken again.
-    pub(super) awaits_memory: Cell<bool>,
     pub(super) has_streams: Cell<bool>,
-    awaits_rest: Cell<bool>,
+    pub(super) account: Account,
+    pub(super) progress: Progress,
     pub(super) acks: Acks,
     /// The connection has access to the member's data.
     pub(super) is_admitted_client: Cell<bool>,
@@ -81,13 +80,16 @@ pub(super) struct Control {
     pub(super) must_close: Cell<bool>,
     pub(super) must_drain: Cell<bool>,
     pub(super) must_ping: Cell<bool>,
-    /// Asks an HTTP/2 connection to look for streams that have stalled.
+    /// Asks the connection's task to check its client's progress.
     pub(super) must_sweep: Cell<bool>,
+    /// The HTTP/2 streams that the reaper has chosen. The next sweep ends those that still stall.
+    pub(super) reaped_streams: RefCell<Vec<u32>>,
 }
 
 impl Control {
-    pub(super) fn new(tick: u64) -> Self {
+    pub(super) fn new(tick: u64, account: Account) -> Self {
         Self {
+            account,
             phase_since: Cell::new(tick),
             last_received_tick: Cell::new(tick),
             last_used_tick: Cell::new(tick),
@@ -138,10 +140,15 @@ impl Control {
     }
 
     /// `None` if the connection may not be closed to make room. Otherwise the lowest goes first.
-    pub(super) fn eviction_rank(&self, options: &Options, tick: u64) -> Option<(bool, u64)> {
+    pub(super) fn eviction_rank(
+        &self,
+        options: &Options,
+        lacks_memory: bool,
+        tick: u64,
+    ) -> Option<(bool, u64)> {
         let since = self.idle_since()?;
         let was_used = self.phase.get() != ConnectionPhase::New;
-        let time_min = if !was_used && options.memory.connections_excess() > 0 {
+        let time_min = if !was_used && lacks_memory {
             options.idle_time_min.min(UNUSED_TIME_MIN)
         } else {
             options.idle_time_min
@@ -161,28 +168,23 @@ impl Control {
         self.ping_sent_tick.set(None);
     }
 
-    /// Records that the socket is full, unless it was already.
-    pub(super) fn record_blocked(&self, tick: u64) {
-        if self.blocked_since.get().is_none() {
-            self.blocked_since.set(Some(tick));
-        }
+    pub(super) fn record_blocked(&self) {
+        self.is_blocked.set(true);
     }
 
-    /// Records whether a part of a message is in memory that only the client can complete. The time
-    /// in which the server did not read is not held against the client.
-    pub(super) fn set_awaits_rest(&self, awaits_rest: bool, tick: u64) {
-        if !self.awaits_rest.replace(awaits_rest) && awaits_rest {
-            self.last_received_tick.set(tick);
-        }
+    /// Whether the connection's task must end at once.
+    #[inline]
+    pub(super) fn is_ended(&self) -> bool {
+        self.must_close.get() || self.account.is_overdrawn()
     }
 
     pub(super) fn is_blocked(&self) -> bool {
-        self.blocked_since.get().is_some()
+        self.is_blocked.get()
     }
 
     /// Records that the socket has taken bytes.
     pub(super) fn record_sent(&self, tick: u64) {
-        self.blocked_since.set(None);
+        self.is_blocked.set(false);
         if self.phase.get() == ConnectionPhase::Http1Idle {
             self.record_use(tick);
         }
@@ -209,7 +211,7 @@ impl Control {
             since.is_some_and(|since| options.has_passed(limit, since, tick))
         };
         let phase_since = Some(self.phase_since.get());
-        let is_phase_overdue = match self.phase.get() {
+        match self.phase.get() {
             ConnectionPhase::TlsHandshake => has_passed(phase_since, options.handshake_timeout),
             ConnectionPhase::LingerWhileSending => {
                 let active_at = self.phase_since.get().max(self.last_received_tick.get());
@@ -227,14 +229,7 @@ impl Control {
             ConnectionPhase::Http2 => {
                 has_passed(self.ping_sent_tick.get(), options.keepalive_timeout)
             }
-        };
-        // Unsent responses and incomplete requests hold memory that only the client can free.
-        let silent_since = self.awaits_rest.get().then(|| self.last_received_tick.get());
-        let has_stalled = [self.blocked_since.get(), silent_since]
-            .into_iter()
-            .flatten()
-            .any(|since| tick.saturating_sub(since) > u64::from(STALL_TICKS));
-        is_phase_overdue || has_stalled && options.memory.pressure() == MemoryPressure::Severe
+        }
     }
 
     /// Asks the connection's task to close if one of its timeouts has passed at `tick`. Returns
@@ -251,10 +246,6 @@ impl Control {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
-    use urd_rpc::fair::HeldMemory;
-
     use super::*;
 
     #[test]
@@ -262,10 +253,9 @@ mod tests {
         use ConnectionPhase::{Http1Body, Http1Busy, Http1Idle, Http2, New, WebSocket};
         let options = Options::default();
         for phase in [New, Http1Idle, Http1Body, Http1Busy, WebSocket, Http2] {
-            let control = Control::new(0);
+            let control = Control::new(0, Account::default());
             control.enter_phase(phase, 0);
-            control.record_blocked(0);
-            control.set_awaits_rest(true, 0);
+            control.record_blocked();
             let year = options.ticks(Duration::from_hours(24 * 365));
             assert!(!control.close_if_timed_out(&options, year), "{phase:?}");
         }
@@ -274,11 +264,10 @@ mod tests {
     #[test]
     fn a_connection_that_was_never_used_is_evicted_sooner_and_first() {
         let options = Options::default();
-        options.memory.set_limit(0);
-        let _charge = HeldMemory::connection(Arc::clone(&options.memory), 1);
-        let (unused, used) = (Control::new(10), Control::new(0));
+        let (unused, used) =
+            (Control::new(10, Account::default()), Control::new(0, Account::default()));
         used.enter_phase(ConnectionPhase::Http2, 0);
-        let ranks = |tick| [&unused, &used].map(|it| it.eviction_rank(&options, tick));
+        let ranks = |tick| [&unused, &used].map(|it| it.eviction_rank(&options, true, tick));
         assert_eq!(ranks(11), [None, None]);
         assert!(matches!(ranks(12), [Some(_), None]));
         assert!(matches!(ranks(16), [Some(first), Some(second)] if first < second));
@@ -289,7 +278,7 @@ mod tests {
         for (seconds, is_closed) in [(0, false), (20, true)] {
             let keepalive_timeout = Duration::from_secs(seconds);
             let options = Options { keepalive_timeout, ..Options::default() };
-            let control = Control::new(0);
+            let control = Control::new(0, Account::default());
             control.enter_phase(ConnectionPhase::Http2, 0);
             let day = options.ticks(Duration::from_hours(24));
             control.ping_if_silent(&options, day);

@@ -10,7 +10,6 @@ use std::task::Poll;
 
 use http::Uri;
 use urd_rpc::Scope;
-use urd_rpc::fair::MemoryPressure;
 use urd_rpc::gateway::body_bytes_max;
 
 use super::connections::{ClientGate, Connections};
@@ -36,7 +35,7 @@ pub(super) async fn pass(
     if !scope.has_grpc() && !scope.has_gateway() {
         return Some(scope);
     }
-    let Options { message_bytes_max, memory, .. } = connections.options();
+    let Options { message_bytes_max, .. } = connections.options();
     let mut is_sending = true;
     let passing = transport.drive(|context| match connections.gate() {
         ClientGate::Open => {
@@ -47,10 +46,9 @@ pub(super) async fn pass(
         ClientGate::Holding => {
             if is_sending {
                 // The end of input only shows after the whole request.
-                let has_memory = memory.pressure() == MemoryPressure::Low;
-                let body_bytes = if has_memory { body_bytes_max(*message_bytes_max) } else { 0 };
-                is_sending =
-                    transport.read_ahead(context, body_bytes.saturating_add(HEAD_BYTES_MAX));
+                let affordable = transport.unread().len() + control.account.spare();
+                let bytes_max = affordable.min(body_bytes_max(*message_bytes_max) + HEAD_BYTES_MAX);
+                is_sending = transport.read_ahead(context, bytes_max.max(HEAD_BYTES_MAX));
                 let phase =
                     if is_sending { ConnectionPhase::Held } else { ConnectionPhase::HeldAfterEof };
                 control.enter_phase(phase, connections.current_tick());

@@ -6,7 +6,6 @@
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::rc::Rc;
-use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
@@ -14,7 +13,6 @@ use bytes::Bytes;
 use futures_lite::future::or;
 use http::{HeaderMap, Request, Response};
 use urd_rpc::counters::ClientVersion;
-use urd_rpc::fair::HeldMemory;
 use urd_rpc::gateway::{self, ConnectionBacklog, GatewayConnection, GatewaySettings};
 use urd_rpc::layer::{CallStep, Layer};
 use urd_rpc::slow::SlowCall;
@@ -38,7 +36,6 @@ pub(super) async fn serve<S: Service>(
     let connection = GatewayConnection {
         client: Rc::clone(client),
         message_bytes_max: options.message_bytes_max,
-        memory: Arc::clone(&options.memory),
         backlog,
     };
     serve_within_timeout(service, &settings, &connection, connections, request).await
@@ -122,17 +119,13 @@ impl BodyPieces for PiecesWithDeadline {
     }
 }
 
-/// Accounts for a call in the statistics and the memory budget, as for a gRPC call.
+/// Counts a call in the statistics, like a gRPC call.
 fn attach_meter(mut call: Call, connections: &Rc<Connections>) -> Call {
     let method = call.method;
     let request_bytes = call.message.len();
     let start =
         connections.statistics().count_call_start(method, ClientVersion::default(), request_bytes);
-    let mut memory_charge = HeldMemory::new(Arc::clone(&connections.options().memory));
-    // The request counts twice, since most are also copied into a batch for raft.
-    memory_charge.set(2 * request_bytes);
     let meter = CallMeter {
-        _memory_charge: memory_charge,
         connections: Rc::clone(connections),
         client: call.credentials.client.address,
         method,
@@ -148,7 +141,6 @@ fn attach_meter(mut call: Call, connections: &Rc<Connections>) -> Call {
 /// Counts a gateway call's messages in the statistics, and the call's end when this value is
 /// dropped.
 struct CallMeter {
-    _memory_charge: HeldMemory,
     connections: Rc<Connections>,
     client: Option<SocketAddr>,
     method: Method,

@@ -15,21 +15,21 @@
 //! # What it may know
 //!
 //! `urd_rpc` for calls and replies, `urd_runtime` for sockets and timers, the TLS of `urd_client`,
-//! the frames of `urd_proto`, and `urd_base`. It reaches a service only as a [`urd_rpc::Service`],
+//! the frames of `urd_proto`, `urd_memory` and `urd_base`. It reaches a service only as a [`urd_rpc::Service`],
 //! and knows nothing of the member.
 //!
 //! # What always holds
 //!
-//! - Whatever a client can make grow is charged to the memory budget (`urd_rpc::fair`). At a limit
-//!   (`options.rs`), the client waits through flow control or the socket's backpressure.
-//! - A stream that its client does not read holds back no other stream, unless the connection's
-//!   unsent bytes exceed its share of an exhausted budget.
+//! - Whatever a client can make grow is granted by its connection's account. Without a grant, the
+//!   client waits through flow control or the socket's backpressure.
+//! - A stream that its client does not read holds back no other stream, unless no memory is left
+//!   for buffers.
 //! - Each poll is bounded, so that a client that never stops sending does not delay other
 //!   connections.
 //! - A malformed request gets an error status. Only malformed HTTP closes the connection.
 //! - A call keeps its slot until the service drops it, even if the client has reset its stream.
 //! - Idle and stalled clients are disconnected only if others need their memory or descriptors
-//!   (`connections.rs`). A guard (`http2/guard.rs`) closes connections that flood the server.
+//!   (`connections.rs`, `progress.rs`). A guard (`http2/guard.rs`) closes connections that flood the server.
 //!
 //! gzip is the only compression. The service bounds the size of a response, and `server` assigns
 //! connections to shards.
@@ -53,6 +53,7 @@ mod http2;
 mod listener;
 mod options;
 mod peer_http;
+mod progress;
 mod revocation;
 mod send_buffers;
 mod served;

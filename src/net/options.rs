@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use urd_base::limits;
+use urd_memory::{Account, Kind, Pool};
 use urd_rpc::cors::Origins;
-use urd_rpc::fair::{MemoryBudget, MemoryPressure};
 use urd_rpc::hosts::Hosts;
 
 /// Limits and timeouts from the configuration. [`Options::default`] has etcd's defaults for those
@@ -37,8 +37,7 @@ pub struct Options {
     pub slow_after: Duration,
     /// Interval at which a shard checks the timeouts of its connections.
     pub tick: Duration,
-    /// The shared memory budget against which connections count their requests and responses.
-    pub memory: Arc<MemoryBudget>,
+    pub memory: Arc<Pool>,
     pub origins: Origins,
     pub hosts: Hosts,
 }
@@ -71,9 +70,9 @@ impl Options {
     }
 
     /// The streams that a client may open on one connection. The limit lets a client wait, where the
-    /// budget for connections would have to refuse it.
+    /// pool would have to refuse it.
     pub(super) fn streams_per_connection(&self) -> u32 {
-        let affordable = self.memory.budget() / (2 * STREAM_BYTES);
+        let affordable = self.memory.capacity() / (4 * STREAM_BYTES);
         self.streams_max.min(u32::try_from(affordable).unwrap_or(u32::MAX)).max(1)
     }
 
@@ -94,84 +93,62 @@ pub(super) const BYTES_PER_EXTRA_REQUEST: usize = 64 * 1024;
 /// Bytes of frames that are gathered for one send. With smaller sends, clients do not grow their
 /// flow-control windows, and large responses spend most of their time waiting for window updates.
 pub(super) const SEND_BUFFER_BYTES: usize = 512 * 1024;
-/// Bytes that are gathered for one send for HTTP/1.1, and once half of the memory budget is used.
+/// Bytes that are gathered for one send for HTTP/1.1.
 pub(super) const SMALL_SEND_BUFFER_BYTES: usize = 128 * 1024;
 /// A connection keeps an empty send buffer up to this size. A larger one goes to the shard's pool.
 pub(super) const KEPT_SEND_BUFFER_BYTES: usize = 4 * 1024;
 /// Total size of the empty send buffers that a shard keeps for reuse.
 pub(super) const POOLED_SEND_BUFFER_BYTES: usize = 4 * limits::MIB;
 
-/// What the budget for connections is charged for a connection: its task, its socket, and its header
+/// The buffers that a connection can always have, so that its small calls never wait for others.
+pub(super) const FLOOR_BYTES: usize = 4 * 1024;
+/// What a connection pays when it is accepted: its floor, its task, its socket, and its header
 /// table or small buffers. An idle one takes 5.6 KiB.
-pub(super) const CONNECTION_BYTES: usize = 8 * 1024;
+pub(super) const CONNECTION_BYTES: usize = FLOOR_BYTES + 6 * 1024;
 /// The additional charge for the keys and the record buffer of TLS.
 pub(super) const TLS_BYTES: usize = 8 * 1024;
 /// The additional charge for HTTP/1.1, without the buffer into which it reads.
 pub(super) const HTTP1_BYTES: usize = 6 * 1024;
-/// The charge for a stream's call, beyond its entry in the session.
-pub(super) const STREAM_BYTES: usize = 1024;
+/// The charge for a stream's call, with a small request and a small task.
+pub(super) const STREAM_BYTES: usize = 2048;
 
 /// A connection that cannot send takes no new requests while more bytes of responses are queued.
 pub(super) const QUEUED_BYTES_MAX: usize = 4 * limits::MIB;
-/// A connection takes no new requests while the service works on more bytes of its requests than
-/// this. Those with a reservation do not count.
-pub(super) const IN_SERVICE_BYTES_MAX: usize = 64 * limits::MIB;
 /// A connection takes no new requests while this many wait for the start of their response.
 pub(super) const UNANSWERED_CALLS_MAX: u32 = 16 * 1024;
 
-/// The memory limits of one connection: the constants above, or less under memory pressure.
+/// The buffers that a connection may still fill. It changes with what others hold.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Allowance {
-    pub(super) pressure: MemoryPressure,
-    pub(super) queued_bytes_max: usize,
-    /// The connection's fair share of the budget, which is enforced only under severe pressure.
-    /// Unlike `queued_bytes_max`, it also limits what waits for the windows of single streams.
-    pub(super) share_bytes: usize,
-    pub(super) in_service_bytes_max: usize,
-    pub(super) send_buffer_bytes: usize,
+    pub(super) bytes: usize,
+    /// No connection can get more than its floor.
+    pub(super) is_pool_full: bool,
 }
 
 impl Allowance {
     #[inline]
-    pub(super) fn current(memory: &MemoryBudget) -> Self {
-        const KIB: usize = 1024;
-        let pressure = memory.pressure();
-        let share = || memory.share_of(memory.budget() / 4);
-        let (queued_bytes_max, share_bytes, in_service_bytes_max, send_buffer_bytes) =
-            match pressure {
-                MemoryPressure::Low => {
-                    (QUEUED_BYTES_MAX, usize::MAX, IN_SERVICE_BYTES_MAX, SEND_BUFFER_BYTES)
-                }
-                MemoryPressure::High => {
-                    (limits::MIB, usize::MAX, 4 * limits::MIB, SMALL_SEND_BUFFER_BYTES)
-                }
-                MemoryPressure::Severe if memory.used() < memory.requests_budget() => {
-                    (64 * KIB, share().max(256 * KIB), 256 * KIB, 32 * KIB)
-                }
-                MemoryPressure::Severe => {
-                    (16 * KIB, share(), 256 * KIB, share().clamp(4 * KIB, 16 * KIB))
-                }
-            };
-        Self { pressure, queued_bytes_max, share_bytes, in_service_bytes_max, send_buffer_bytes }
+    pub(super) fn of(account: &Account) -> Self {
+        let bytes = account.available(Kind::Buffers);
+        Self { bytes, is_pool_full: bytes <= FLOOR_BYTES && account.pool().is_full(Kind::Buffers) }
+    }
+
+    /// The size for a buffer of at most `bytes_max`.
+    #[inline]
+    pub(super) fn up_to(self, bytes_max: usize) -> usize {
+        self.bytes.clamp(FLOOR_BYTES, bytes_max)
     }
 }
 
-/// Under severe memory pressure, a stream or a connection that holds memory is ended after this many
-/// ticks in which its client has neither read nor sent.
-pub(super) const STALL_TICKS: u8 = 10;
-/// The same for the streams of a connection that exceeds its share, whose other streams wait.
-pub(super) const OVER_SHARE_STALL_TICKS: u8 = 3;
-
 /// The HTTP/2 receive window of a whole connection. A client can fill it before the server can
 /// object, so it is small if the memory limit is.
-pub(super) fn connection_window_bytes(memory: &MemoryBudget) -> u32 {
-    u32::try_from(memory.budget() / 256).unwrap_or(u32::MAX).clamp(64 << 10, 4 << 20)
+pub(super) fn connection_window_bytes(memory: &Pool) -> u32 {
+    u32::try_from(memory.capacity() / 512).unwrap_or(u32::MAX).clamp(64 << 10, 4 << 20)
 }
 
 /// Largest header list of an HTTP/2 request, in bytes as HTTP/2 counts them. If the memory limit
 /// allows, this is the limit of Go's gRPC, and so etcd's.
-pub(super) fn header_list_bytes(memory: &MemoryBudget) -> u32 {
-    u32::try_from(memory.budget() / 32).unwrap_or(u32::MAX).clamp(512 << 10, 16 << 20)
+pub(super) fn header_list_bytes(memory: &Pool) -> u32 {
+    u32::try_from(memory.capacity() / 64).unwrap_or(u32::MAX).clamp(512 << 10, 16 << 20)
 }
 
 /// Largest head of an HTTP/1.1 request, as in Go's servers.

@@ -6,7 +6,9 @@ use std::rc::Rc;
 use bytes::Bytes;
 use http::request::Parts;
 use http::{HeaderMap, Method, Request, Response, StatusCode, Uri};
-use urd_rpc::fair::{MemoryPressure, Stalled};
+use urd_base::error::Unavailable;
+use urd_memory::{Grant, Kind};
+use urd_rpc::arrival::long_wait_bytes;
 use urd_rpc::gateway::{
     ConnectionBacklog, GatewaySettings, is_gateway_request, method_at, refusal,
 };
@@ -17,6 +19,7 @@ use urd_rpc::{Body, ClientInfo, Code, NOT_READY_TEXT, Scope, Service, Status, ho
 use super::connections::Connections;
 use super::control::Control;
 use super::gateway;
+use super::options::FLOOR_BYTES;
 use super::statistics::increase;
 
 /// Why the body of a request that is not gRPC did not reach the service.
@@ -25,8 +28,8 @@ pub(super) enum BodyFailure {
     /// The body has at least this many bytes.
     TooLarge(usize),
     Unreadable,
-    /// The body has stalled, or there is no memory to keep it.
-    Stalled,
+    /// The body has stalled while others need its memory, or there is no memory to keep it.
+    NoMemory,
 }
 
 impl BodyFailure {
@@ -37,7 +40,7 @@ impl BodyFailure {
                 plain(StatusCode::PAYLOAD_TOO_LARGE, "the request body is too large\n")
             }
             Self::Unreadable => plain(StatusCode::BAD_REQUEST, "the request body cannot be read\n"),
-            Self::Stalled => refusal(&Stalled.into()),
+            Self::NoMemory => refusal(&Unavailable::TooManyRequests.into()),
         }
     }
 
@@ -47,7 +50,7 @@ impl BodyFailure {
         match self {
             Self::TooLarge(json_bytes) => too_large(json_bytes / 4 * 3, message_bytes_max),
             Self::Unreadable => Status::new(Code::InvalidArgument, "unexpected EOF"),
-            Self::Stalled => Stalled.into(),
+            Self::NoMemory => Unavailable::TooManyRequests.into(),
         }
     }
 }
@@ -92,15 +95,14 @@ impl<S: Service> ServedConnection<S> {
         }
     }
 
-    /// Decides on a large Lock, Campaign or Observe. It may wait for ever, so it keeps no reservation, and only
-    /// the budget limits its memory. Returns false, and counts a refusal, if the budget is short.
-    pub(super) fn admit_long_wait(&self) -> bool {
-        let memory = &self.connections.options().memory;
-        let is_short = memory.pressure() == MemoryPressure::Severe;
-        if is_short {
-            memory.count_refused();
+    /// The memory for a Lock, Campaign or Observe over HTTP/1.1. `None` counts as a refusal.
+    pub(super) fn admit_long_wait(&self, request_bytes: usize) -> Option<Grant> {
+        let account = &self.client.account;
+        let grant = account.try_take(Kind::Lasting, long_wait_bytes(request_bytes));
+        if grant.is_none() {
+            account.pool().count_refusal();
         }
-        !is_short
+        grant
     }
 
     /// The response to a request whose body has failed.
@@ -117,17 +119,18 @@ impl<S: Service> ServedConnection<S> {
     /// Passes a request to the JSON gateway, or else to the service, and adds the CORS headers.
     pub(super) async fn respond(
         &self,
+        client: &Rc<ClientInfo>,
         request: Request<Body>,
         backlog: Rc<dyn ConnectionBacklog>,
     ) -> Response<Body> {
         let cors_headers = self.connections.options().origins.fields(request.headers());
-        let Self { scope, client, service, connections, .. } = self;
+        let Self { scope, service, connections, .. } = self;
         increase(&connections.statistics().http_requests, 1);
         if let Some(settings) = self.gateway_settings(request.method(), request.uri().path()) {
             let mut response =
                 gateway::serve(service, settings, client, backlog, connections, request).await;
             response.headers_mut().extend(cors_headers);
-            return response;
+            return response.map(|body| cover(client, body));
         }
         let is_for_gateway = is_gateway_request(request.method(), request.uri().path());
         // Discard a streamed body. Only requests for the JSON gateway have one, and they get here
@@ -148,6 +151,16 @@ impl<S: Service> ServedConnection<S> {
             *response.body_mut() = Body::Whole(json);
         }
         response.headers_mut().extend(cors_headers);
-        response
+        response.map(|body| cover(client, body))
+    }
+}
+
+/// A long body keeps a grant until the client has taken it. Pieces bring their own.
+fn cover(client: &ClientInfo, body: Body) -> Body {
+    match body {
+        Body::Whole(bytes) if bytes.len() > FLOOR_BYTES => {
+            Body::Whole(client.account.cover(Kind::Work, bytes.len()).attach(bytes))
+        }
+        body => body,
     }
 }

@@ -16,12 +16,13 @@ use std::future::poll_fn;
 use std::io;
 use std::pin::Pin;
 use std::rc::Rc;
-use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use bytes::{Buf, BytesMut};
 use futures_lite::io::{AsyncRead, AsyncWrite};
-use urd_rpc::fair::{Arrival, HeldMemory, MemoryPressure, SMALL_UPLOAD_BYTES_MAX};
+use urd_memory::reaper::{STALL_TICKS, Stall};
+use urd_memory::{Grant, Kind};
+use urd_rpc::arrival::{Arrival, BUFFERED_BYTES_MAX};
 use urd_rpc::gateway::body_bytes_max;
 use urd_runtime::TcpStream;
 
@@ -30,6 +31,7 @@ use super::control::{ConnectionPhase, Control};
 use super::options::{
     Allowance, HTTP1_BYTES, RECEIVE_BYTES_PER_POLL, REQUEST_HEAD_BYTES_MAX, SMALL_SEND_BUFFER_BYTES,
 };
+use super::progress::Delivery;
 use super::sniff::{Protocol, sniff};
 use super::statistics::increase;
 
@@ -39,7 +41,7 @@ pub type ClientStream = urd_client::tls::MaybeTlsStream<TcpStream>;
 pub(super) const RECEIVE_BUFFER_BYTES: usize = 32 * 1024;
 /// `hyper` doubles its buffer of 8 KiB whenever a read fills it, and never frees it. Reads of this
 /// size keep it small.
-pub(super) const SHORT_READ_BYTES: usize = 8000;
+const SHORT_READ_BYTES: usize = 8000;
 
 thread_local! {
     static RECEIVE_BUFFER: RefCell<Vec<u8>> = RefCell::new(vec![0; RECEIVE_BUFFER_BYTES]);
@@ -65,12 +67,14 @@ pub(super) struct ClientTransport {
     /// An HTTP/1.1 write by `hyper` is blocked until `send_buffer` has space.
     is_writer_blocked: Cell<bool>,
 
-    send_charge: RefCell<HeldMemory>,
-    /// `unread` and the buffers of TLS. A pipelined request can wait there for as long as a watch lasts.
-    receive_charge: RefCell<HeldMemory>,
+    /// All bytes that the socket has taken.
+    written_bytes: Cell<u64>,
+
+    /// `send_buffer`, `unread` and the buffers of TLS. A pipelined request can wait there for as long
+    /// as a watch lasts.
+    buffers: RefCell<Grant>,
     /// The state of `hyper` or `tungstenite`, and the most space that it has offered for a read.
-    library_charge: RefCell<HeldMemory>,
-    library_buffer_bytes: Cell<usize>,
+    library_state: RefCell<Grant>,
     /// The head of an HTTP/1.1 request, or a websocket's message.
     arrival: RefCell<Arrival>,
     /// A large message has arrived. The library keeps the buffer, so its reservation stays too.
@@ -83,13 +87,11 @@ impl ClientTransport {
         connections: Rc<Connections>,
         control: Rc<Control>,
     ) -> Self {
-        let memory = &connections.options().memory;
         Self {
-            send_charge: RefCell::new(HeldMemory::new(Arc::clone(memory))),
-            receive_charge: RefCell::new(HeldMemory::new(Arc::clone(memory))),
-            library_charge: RefCell::new(HeldMemory::streams(Arc::clone(memory))),
-            library_buffer_bytes: Cell::new(0),
-            arrival: RefCell::new(Arrival::new(memory)),
+            written_bytes: Cell::new(0),
+            buffers: RefCell::new(control.account.grant(Kind::Buffers)),
+            library_state: RefCell::new(control.account.grant(Kind::Connections)),
+            arrival: RefCell::new(Arrival::new(&control.account)),
             keeps_upload: Cell::new(false),
             connections,
             control,
@@ -118,24 +120,41 @@ impl ClientTransport {
     }
 
     /// `taken_bytes` were received, and wait in a buffer of the caller.
-    pub(super) fn update_memory_charge(&self, taken_bytes: usize) {
+    pub(super) fn cover_buffers(&self, taken_bytes: usize) {
         let received_bytes = taken_bytes
             + self.unread.borrow().capacity()
             + self.stream.borrow_mut().buffered_bytes();
-        self.receive_charge.borrow_mut().set(received_bytes);
-        self.send_charge.borrow_mut().set(self.send_buffer.borrow().len());
+        self.buffers.borrow_mut().cover(received_bytes + self.send_buffer.borrow().len());
+    }
+
+    /// Checks the client's progress, once a tick. `None` if the whole connection has stalled, which
+    /// this reports to the reaper. `awaits_frame` says that the caller holds a part of a long frame.
+    pub(super) fn check_progress(&self, awaits_frame: bool) -> Option<Delivery> {
+        let Control { account, progress, .. } = &*self.control;
+        // If the socket is broken, the next read or write ends the connection.
+        let undelivered = self.stream.borrow().inner().undelivered_bytes().unwrap_or(0);
+        let written = self.written_bytes.get();
+        let delivered = written.saturating_sub(undelivered as u64);
+        let delivery = Delivery { written, delivered, is_blocked: self.control.is_blocked() };
+        progress.tick(delivery, awaits_frame || account.has_incomplete_message());
+        let idle_ticks = progress.idle_ticks();
+        if idle_ticks < STALL_TICKS {
+            return Some(delivery);
+        }
+        let holder = (Rc::clone(&self.control), None);
+        self.connections.report_stall(Stall { holder, idle_ticks, held: account.held() });
+        None
     }
 
     /// Records that `hyper` or `tungstenite` has taken a whole head or message from its buffer.
     pub(super) fn end_message(&self) {
         let mut arrival = self.arrival.borrow_mut();
-        self.keeps_upload.set(self.keeps_upload.get() || arrival.bytes() > SMALL_UPLOAD_BYTES_MAX);
+        self.keeps_upload.set(self.keeps_upload.get() || arrival.bytes() > BUFFERED_BYTES_MAX);
         if self.keeps_upload.get() {
             arrival.set_bytes(0);
         } else {
             arrival.finish();
         }
-        self.control.set_awaits_rest(false, self.connections.current_tick());
     }
 
     /// Takes bytes that were no part of a message out of the count, such as a websocket's ping.
@@ -143,35 +162,20 @@ impl ClientTransport {
         let mut arrival = self.arrival.borrow_mut();
         let message_bytes = arrival.bytes().saturating_sub(bytes);
         arrival.set_bytes(message_bytes);
-        self.control.set_awaits_rest(message_bytes > 0, self.connections.current_tick());
     }
 
     /// While the service has a large message, the connection is not closed for its reservation.
     pub(super) fn set_message_in_service(&self, is_in_service: bool) {
-        if let Some(upload) = self.arrival.borrow().upload() {
-            upload.set_complete(is_in_service);
+        let mut arrival = self.arrival.borrow_mut();
+        if arrival.is_reserved() {
+            arrival.set_waits_for_server(is_in_service);
         }
-    }
-
-    pub(super) fn has_upload(&self) -> bool {
-        self.arrival.borrow().upload().is_some()
     }
 
     /// Frees the reservation, once the library's buffers are dropped or charged elsewhere.
     pub(super) fn end_all_messages(&self) {
         self.keeps_upload.set(false);
         self.arrival.borrow_mut().finish();
-    }
-
-    /// Whether other requests wait for a reservation of which this connection makes no use.
-    fn has_stalled(&self, context: &Context<'_>) -> bool {
-        let arrival = self.arrival.borrow();
-        let admitted = arrival.upload().map(|upload| upload.poll_admitted(context));
-        let has_stalled = matches!(admitted, Some(Poll::Ready(Err(_))));
-        if has_stalled {
-            arrival.count_refused();
-        }
-        has_stalled
     }
 
     /// Polls `step` until it is ready, with a fresh receive budget each time. `None` if the
@@ -183,11 +187,17 @@ impl ClientTransport {
         poll_fn(|context| {
             self.control.register_waker(context);
             self.reset_receive_budget();
-            if self.control.must_close.get() || self.has_stalled(context) {
+            if self.control.is_ended() {
                 return Poll::Ready(None);
             }
             let progress = step(context);
-            self.update_memory_charge(0);
+            self.cover_buffers(0);
+            if self.control.must_sweep.take() {
+                self.check_progress(false);
+            }
+            if self.control.is_ended() {
+                return Poll::Ready(None);
+            }
             if progress.is_pending() && self.must_wake_itself() {
                 context.waker().wake_by_ref();
             }
@@ -262,6 +272,7 @@ impl ClientTransport {
             let received = ready!(read)?;
             self.receive_bytes_left.set(bytes_left - received);
             self.control.record_received(self.connections.current_tick());
+            self.control.progress.record_received(received);
             increase(&self.connections.statistics().received_bytes, received as u64);
             on_bytes(buffer.get(..received).unwrap_or_default());
             Poll::Ready(Ok(received))
@@ -276,11 +287,10 @@ impl ClientTransport {
         on_bytes: impl FnOnce(&[u8]),
     ) -> Poll<io::Result<()>> {
         // A reservation covers what exceeds the size of a small message.
-        let buffer_bytes = bytes_max.min(SMALL_UPLOAD_BYTES_MAX);
-        if buffer_bytes > self.library_buffer_bytes.get() {
-            self.library_buffer_bytes.set(buffer_bytes);
-            self.library_charge.borrow_mut().set(HTTP1_BYTES + buffer_bytes);
-        }
+        let mut library_state = self.library_state.borrow_mut();
+        let state_bytes =
+            library_state.bytes().max(HTTP1_BYTES + bytes_max.min(BUFFERED_BYTES_MAX));
+        library_state.cover(state_bytes);
         let message_bytes_max = match self.control.phase() {
             ConnectionPhase::Http1Idle => REQUEST_HEAD_BYTES_MAX,
             ConnectionPhase::WebSocket => {
@@ -290,18 +300,11 @@ impl ClientTransport {
             _ => return self.poll_read(context, bytes_max, on_bytes),
         };
         let arrival = &mut *self.arrival.borrow_mut();
-        let room = arrival.poll_room(context, 0, message_bytes_max);
-        let read = match room {
-            Poll::Ready(Ok(())) => self.poll_read(context, bytes_max, |bytes| {
-                arrival.set_bytes(arrival.bytes() + bytes.len());
-                on_bytes(bytes);
-            }),
-            Poll::Ready(Err(_)) => Poll::Ready(Err(io::ErrorKind::TimedOut.into())),
-            Poll::Pending => Poll::Pending,
-        };
-        let awaits_rest = room.is_ready() && arrival.bytes() > 0;
-        self.control.set_awaits_rest(awaits_rest, self.connections.current_tick());
-        read
+        ready!(arrival.poll_room(context, 0, message_bytes_max));
+        self.poll_read(context, bytes_max, |bytes| {
+            arrival.set_bytes(arrival.bytes() + bytes.len());
+            on_bytes(bytes);
+        })
     }
 
     fn poll_read(
@@ -310,9 +313,9 @@ impl ClientTransport {
         bytes_max: usize,
         on_bytes: impl FnOnce(&[u8]),
     ) -> Poll<io::Result<()>> {
-        let memory = &self.connections.options().memory;
-        let has_memory = memory.pressure() == MemoryPressure::Low
-            && memory.connections_used() < memory.connections_budget() / 4;
+        let account = &self.control.account;
+        let has_memory = account.spare() >= RECEIVE_BUFFER_BYTES
+            && account.pool().used(Kind::Connections) < account.pool().room(Kind::Connections) / 4;
         let bytes_max = if has_memory { bytes_max } else { bytes_max.min(SHORT_READ_BYTES) };
         let unread = &mut *self.unread.borrow_mut();
         if unread.is_empty() {
@@ -342,8 +345,7 @@ impl ClientTransport {
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        let allowance = Allowance::current(&self.connections.options().memory);
-        let bytes_max = allowance.send_buffer_bytes.min(SMALL_SEND_BUFFER_BYTES);
+        let bytes_max = Allowance::of(&self.control.account).up_to(SMALL_SEND_BUFFER_BYTES);
         let is_full = self.send_buffer.borrow().len() >= bytes_max;
         if is_full && self.poll_send_buffered(context)?.is_pending() {
             self.is_writer_blocked.set(true);
@@ -385,6 +387,7 @@ impl ClientTransport {
                 Poll::Ready(Ok(0)) => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
                 Poll::Ready(Ok(written)) => {
                     self.control.record_sent(self.connections.current_tick());
+                    self.written_bytes.set(self.written_bytes.get() + written as u64);
                     *offset += written;
                 }
             }
@@ -404,7 +407,7 @@ impl ClientTransport {
     }
 
     fn wait_for_socket(&self, buffer: &mut Vec<u8>, offset: &mut usize) -> Poll<io::Result<()>> {
-        self.control.record_blocked(self.connections.current_tick());
+        self.control.record_blocked();
         self.connections.send_buffers().compact(buffer, offset);
         Poll::Pending
     }

@@ -1,7 +1,6 @@
 //! The flags of both proxies.
 
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::time::Duration;
 
 use clap::{ArgAction, Args};
@@ -9,10 +8,10 @@ use urd_base::url::{Url, has_scheme, join_host_port};
 use urd_client::dns;
 use urd_client::tls::{self, CertificateNames, CipherSuite, TlsVersion};
 use urd_client::{SourceCluster, connect};
+use urd_memory::{MemoryPlan, Pool};
 use urd_net as net;
 use urd_rpc::Scope;
 use urd_rpc::cors::Origins;
-use urd_rpc::fair::MemoryBudget;
 use urd_settings::url_credentials;
 use urd_settings::values;
 use urd_system::memory_limit;
@@ -351,7 +350,7 @@ impl GrpcOptions {
                 keepalive_interval: self.connections.grpc_keepalive_interval,
                 keepalive_timeout: self.connections.grpc_keepalive_timeout,
                 streams_max: self.connections.max_concurrent_streams,
-                memory: Arc::new(MemoryBudget::new(memory_limit::of(None))),
+                memory: Pool::new(MemoryPlan::of(memory_limit::of(None)).pool),
                 origins: origins(&self.cors)?,
                 ..net::Options::default()
             },

@@ -8,13 +8,14 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use urd_memory::Account;
 
 use super::method::Method;
 use super::reply::Reply;
 use super::trace_parent::TraceParent;
 use crate::Redacted;
 
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default)]
 pub struct ClientInfo {
     /// The client's address. `None` for a unix socket, or if the connection has ended.
     pub address: Option<SocketAddr>,
@@ -26,6 +27,8 @@ pub struct ClientInfo {
     pub common_name: Option<Arc<str>>,
     /// The id of the client's connection, unique within its shard.
     pub connection: u64,
+    /// Pays for the memory that the client causes.
+    pub account: Account,
 }
 
 impl ClientInfo {
@@ -44,7 +47,7 @@ impl ClientInfo {
 }
 
 /// The token and the client certificate, either of which may authenticate a call's user.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default)]
 pub struct Credentials {
     /// The token in the call's metadata, not verified.
     pub token: Option<Redacted<Bytes>>,

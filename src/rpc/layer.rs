@@ -4,6 +4,7 @@
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
+use urd_memory::{Account, Grant};
 
 use super::encoded::{Encoded, Frames};
 use super::reply::{CallEvent, Cancelled, Proven, Reply, ReplyStream, Respond};
@@ -44,6 +45,11 @@ pub trait Layer: Sized + 'static {
         inner.authenticated_user()
     }
 
+    /// See [`Reply::take_grant`].
+    fn take_grant(&mut self) -> Option<Grant> {
+        None
+    }
+
     fn wrap(self, inner: Box<dyn Reply>) -> Box<dyn Reply> {
         Box::new(Wrapped { layer: self, inner })
     }
@@ -80,6 +86,14 @@ impl<L: Layer> Reply for Wrapped<L, dyn Reply> {
         self.inner.connection()
     }
 
+    fn account(&self) -> Account {
+        self.inner.account()
+    }
+
+    fn take_grant(&mut self) -> Option<Grant> {
+        self.layer.take_grant().or_else(|| self.inner.take_grant())
+    }
+
     fn stream(self: Box<Self>) -> Box<dyn ReplyStream> {
         let Self { layer, inner } = *self;
         let inner = inner.stream();
@@ -96,6 +110,10 @@ impl<L: Layer> Reply for Wrapped<L, dyn Reply> {
 
     fn congested(&self) -> bool {
         self.inner.congested()
+    }
+
+    fn room(&self) -> usize {
+        self.inner.room()
     }
 }
 

@@ -8,21 +8,21 @@
 //!   audit log and of traces.
 //! - [`gateway`] translates JSON requests to calls. [`cors`] and `hosts` check the origin and host
 //!   of HTTP requests.
-//! - [`fair`] has the turns of connections, and the budget of memory.
+//! - [`fair`] has the turns of connections, and [`arrival`] the memory of their requests.
 //! - [`slow`] logs slow calls, and `counters` counts all calls. `line_limit` bounds the log lines
 //!   that clients can cause.
 //!
 //! # What it may know
 //!
-//! `urd_base`, `urd_proto`, and the commands of `urd_store`, which the log of slow calls describes.
+//! `urd_base`, `urd_memory`, `urd_proto`, and the commands of `urd_store`, which the log of slow calls describes.
 //! It knows neither sockets, nor an executor, nor the member.
 //!
 //! # What always holds
 //!
 //! - A [`Reply`] is used once. A response to a client that has gone is dropped.
-//! - Bytes that count against the budget of memory are given back when their holder is dropped.
 //! - The `Debug` output of a [`Redacted`] hides it.
 
+pub mod arrival;
 pub mod body;
 pub mod call;
 pub mod cors;

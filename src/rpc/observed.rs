@@ -90,6 +90,10 @@ mod tests {
     }
 
     impl Reply for Seventh {
+        fn account(&self) -> urd_memory::Account {
+            urd_memory::Account::default()
+        }
+
         fn connection(&self) -> u64 {
             7
         }

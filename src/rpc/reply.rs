@@ -13,12 +13,16 @@ use futures_lite::future::or;
 use tokio::sync::oneshot;
 use urd_base::error::Unavailable;
 use urd_base::race::after;
+use urd_memory::{Account, Grant};
 use urd_store::auth::Caller;
 
 use super::encoded::{Encoded, Frames};
 use super::slow::WriteStages;
 use super::status::{CANCELLED, Status};
 use crate::fair::Share;
+
+/// A response up to this size is part of the state of its call.
+pub const SMALL_RESPONSE_BYTES: usize = 1024;
 
 /// The authenticated user of a call.
 pub struct Proven {
@@ -70,6 +74,14 @@ pub trait Respond {
 pub trait Reply: Respond {
     /// The id of the client's connection among the connections of this shard.
     fn connection(&self) -> u64;
+    /// Pays for the memory that the call keeps. The call may be ended if its client stalls while
+    /// others need that memory.
+    fn account(&self) -> Account;
+    /// Takes the grant for the call's decoded request, if it has one, so that the response can go on
+    /// with it. Otherwise it ends when the response begins.
+    fn take_grant(&mut self) -> Option<Grant> {
+        None
+    }
     /// The user and the connection to which a large response is accounted.
     fn scheduler_share(&self) -> Share {
         let user = self.caller().map(|caller| Arc::clone(&caller.user));
@@ -83,6 +95,15 @@ pub trait Reply: Respond {
     /// Whether so many bytes are queued for the client's connection that a large response has to
     /// wait.
     fn congested(&self) -> bool;
+    /// The size of a response that may be passed to [`Respond::unary`] now. A larger one should be
+    /// sent in parts, which hold no memory while the client does not read.
+    fn room(&self) -> usize {
+        usize::MAX
+    }
+    /// Whether a response of this size is small, or within the [room](Reply::room).
+    fn takes_whole(&self, bytes: usize) -> bool {
+        bytes <= SMALL_RESPONSE_BYTES || bytes <= self.room()
+    }
     /// The user for a read's permission check. Its auth revision is the one that its credentials
     /// name, or else `current_revision`. `None` without authentication.
     fn caller_for_read(&self, current_revision: u64) -> Option<Caller> {
@@ -106,7 +127,7 @@ impl From<Cancelled> for Status {
 /// an internal error.
 pub trait ReplyStream {
     /// Ready once the client has taken enough for the next message to be queued. Other streams that
-    /// the client does not read matter only if their unsent bytes use up the memory budget.
+    /// the client does not read matter only if no memory is left for buffers.
     fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Cancelled>>;
     /// Ready once the client has gone, or its deadline has passed.
     fn poll_cancelled(&mut self, context: &mut Context<'_>) -> Poll<()>;
@@ -129,8 +150,8 @@ pub trait ReplyStream {
     }
     /// Shows the next part of the message, without sending it.
     fn preview_part(&mut self, _part: &[u8]) {}
-    /// Ready with the bytes that can be sent now without waiting: at least one, and fewer under
-    /// memory pressure. Between messages, it also implies [`ReplyStream::poll_ready`]. Bytes beyond
+    /// Ready with the bytes that can be sent now without waiting: at least one, and fewer if
+    /// memory is short. Between messages, it also implies [`ReplyStream::poll_ready`]. Bytes beyond
     /// the capacity stay in memory until the client reads them.
     fn poll_capacity(&mut self, context: &mut Context<'_>) -> Poll<Result<usize, Cancelled>>;
     /// Queues the next part of the message that [`ReplyStream::begin_message`] has begun.

@@ -144,7 +144,7 @@ pub struct WriteStages {
 }
 
 /// Details of a slow call that only the service knows.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct SlowCallDetails {
     /// The request without values and passwords.
     content: String,

@@ -143,6 +143,16 @@ impl TcpStream {
         Ok(sockopt::set_tcp_nodelay(self, is_on)?)
     }
 
+    /// The bytes that were written, and that the other side has not received yet.
+    #[allow(unsafe_code)]
+    pub fn undelivered_bytes(&self) -> io::Result<usize> {
+        use rustix::ioctl::{Getter, Opcode, ioctl};
+        // SAFETY: on a socket, `TIOCOUTQ` writes one `int`.
+        let bytes =
+            unsafe { ioctl(self, Getter::<{ libc::TIOCOUTQ as Opcode }, libc::c_int>::new()) }?;
+        Ok(usize::try_from(bytes).unwrap_or(0))
+    }
+
     /// The address of the other side. An IPv4 client of a listener for both families has
     /// `10.0.0.1`, not `::ffff:10.0.0.1`.
     pub fn peer_addr(&self) -> io::Result<SocketAddr> {

@@ -9,12 +9,12 @@ use urd_base::{limits, random};
 use urd_config::Config;
 use urd_insight::data::ConsoleData;
 use urd_member::raft;
+use urd_memory::{MemoryPlan, Pool};
 use urd_monitoring::audit::AuditLog;
 use urd_monitoring::metrics::Metrics;
 use urd_monitoring::traces::Tracer;
 use urd_net as net;
 use urd_rpc::cors::Origins;
-use urd_rpc::fair::MemoryBudget;
 use urd_rpc::hosts::Hosts;
 use urd_rpc::slow::SlowLog;
 use urd_runtime as runtime;
@@ -22,6 +22,7 @@ use urd_shard::MemberShared;
 use urd_shard::access::ClientAccess;
 use urd_shard::compaction_hashes::CompactionHashes;
 use urd_shard::observers::CallMonitors;
+use urd_shard::spill_space::SparseFile;
 use urd_shard::startup::Startup;
 use urd_shard::table::ShardTable;
 use urd_start::{PreparedMember, RunError};
@@ -37,8 +38,9 @@ pub fn member_shared(member: &PreparedMember) -> Result<MemberShared, RunError> 
     let has_probe_shard = !config.listen_metrics_urls.is_empty();
     let shards = ShardTable::new(cpus, has_probe_shard);
     let metrics = Arc::new(Metrics::new(shards.count(), config.features()));
-    let memory_limit = memory_limit::of(config.memory_limit);
-    let monitors = start_monitors(config, memory_limit, &metrics, cpus)?;
+    let memory_plan = memory_plan(config);
+    let token_bytes = memory_plan.tokens / shards.count() as u64;
+    let monitors = start_monitors(config, memory_plan.audit_queue, &metrics, cpus)?;
     let startup =
         Startup::begin(config, identity.member, member.has_force_flag).map_err(RunError::Random)?;
     let console = Arc::new(ConsoleData::new(shards.count()));
@@ -49,9 +51,11 @@ pub fn member_shared(member: &PreparedMember) -> Result<MemberShared, RunError> 
         startup,
         shards,
         publication: Arc::clone(&member.publication),
-        access: ClientAccess::load(config, memory_limit)?,
-        memory: Arc::new(MemoryBudget::new(memory_limit)),
-        service_memory: Arc::default(),
+        access: ClientAccess::load(config, token_bytes)?,
+        memory_plan,
+        memory: Pool::new(memory_plan.pool),
+        spill_space: Arc::new(SparseFile::new(config.state_dir())),
+        waiting_reads: Arc::default(),
         metrics,
         monitors,
         console,
@@ -111,7 +115,7 @@ pub fn raft_options(config: &Config, member: MemberId) -> Result<raft::DriverOpt
     })
 }
 
-pub fn connection_options(config: &Config, memory: &Arc<MemoryBudget>) -> net::Options {
+pub fn connection_options(config: &Config, memory: &Arc<Pool>) -> net::Options {
     let advertised = config.advertise_client_urls.iter().chain(&config.initial_advertise_peer_urls);
     net::Options {
         origins: Origins::new(config.cors.clone()),
@@ -134,7 +138,7 @@ pub fn connection_options(config: &Config, memory: &Arc<MemoryBudget>) -> net::O
 /// Starts the threads of the audit log and the tracer on `cpus`, if they are enabled.
 fn start_monitors(
     config: &Config,
-    memory_limit: u64,
+    audit_queue_bytes: u64,
     metrics: &Metrics,
     cpus: &[usize],
 ) -> Result<CallMonitors, RunError> {
@@ -146,7 +150,13 @@ fn start_monitors(
     let monitoring = &config.monitoring;
     let audit = monitoring.audit_log.as_ref().map(|path| {
         let status = Arc::clone(&metrics.observers.audit);
-        AuditLog::start(path, config.log.rotation.as_ref(), memory_limit, status, thread_setup())
+        AuditLog::start(
+            path,
+            config.log.rotation.as_ref(),
+            audit_queue_bytes,
+            status,
+            thread_setup(),
+        )
     });
     let audit = audit.transpose()?;
     let start_tracer =
@@ -156,4 +166,8 @@ fn start_monitors(
     })?;
     let slow = SlowLog::new(monitoring.slow_apply, monitoring.slow_request);
     Ok(CallMonitors { audit, tracer, slow: Arc::new(slow), v2_tally: Arc::default() })
+}
+
+fn memory_plan(config: &Config) -> MemoryPlan {
+    MemoryPlan::of(memory_limit::of(config.memory_limit))
 }

@@ -9,16 +9,16 @@ use urd_config::Config;
 pub struct ClientAccess {
     tokens: Arc<Tokens>,
     bcrypt_cost: u32,
-    memory_limit: u64,
+    token_bytes: u64,
 }
 
 impl ClientAccess {
     /// Reads the key files that `--auth-token` names.
-    pub fn load(config: &Config, memory_limit: u64) -> Result<Self, KeyError> {
+    pub fn load(config: &Config, token_bytes: u64) -> Result<Self, KeyError> {
         Ok(Self {
             tokens: Arc::new(Tokens::load(&config.auth.tokens)?),
             bcrypt_cost: config.auth.bcrypt_cost,
-            memory_limit,
+            token_bytes,
         })
     }
 
@@ -31,6 +31,6 @@ impl ClientAccess {
 
     /// A new authenticator for one shard.
     pub fn authenticator(&self) -> Authenticator {
-        Authenticator::new(Arc::clone(&self.tokens), self.bcrypt_cost, self.memory_limit)
+        Authenticator::new(Arc::clone(&self.tokens), self.bcrypt_cost, self.token_bytes)
     }
 }

@@ -16,6 +16,7 @@ use urd_base::progress::Operations;
 use urd_base::traffic::PeerTraffic;
 use urd_member::ShardRequest;
 use urd_member::defragmentation::DefragmentationStatus;
+use urd_monitoring::metrics::MemoryUse;
 use urd_rpc::Method;
 use urd_rpc::call::Call;
 use urd_rpc::reply::Reply;
@@ -222,8 +223,12 @@ impl HostUpkeep for ServerHost {
 
     fn metrics(&self, state: &ShardState) -> String {
         self.update_metrics(state);
-        let MemberShared { metrics, identity, limits, publication, memory, monitors, .. } =
-            &*self.shared;
+        let MemberShared { metrics, identity, limits, publication, monitors, .. } = &*self.shared;
+        let memory = MemoryUse {
+            limit: self.shared.memory_plan.limit,
+            pool: &self.shared.memory,
+            reads_awaiting_turn: self.shared.waiting_reads.load(Relaxed),
+        };
         metrics.text(identity, limits, &publication.load(), memory, &monitors.v2_tally)
     }
 

@@ -21,6 +21,7 @@ mod response_latency;
 mod service;
 mod shared;
 mod slices;
+pub mod spill_space;
 pub mod startup;
 pub mod table;
 pub mod tokens;

@@ -6,12 +6,13 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use urd_api::memory::ServiceMemory;
 use urd_api::node::{StateAccess, Tasks};
+use urd_api::slow_readers::SlowReaders;
 use urd_api::state::ShardState;
 use urd_api::v3::watch::hub::WatchHub;
 use urd_base::limits;
 use urd_base::random::SplitMix64;
+use urd_memory::Account;
 use urd_monitoring::audit;
 use urd_rpc::body::Body;
 use urd_rpc::call::Call;
@@ -25,6 +26,10 @@ use crate::host::ServerHost;
 use crate::mesh::uplink::Uplink;
 use crate::shared::MemberShared;
 use crate::slices;
+
+/// The buffers that a shard can always have, so that small events never touch the pool. They are
+/// among the shard's own.
+const SHARD_FLOOR_BYTES: usize = 64 * 1024;
 
 /// The state of one executor that serves clients.
 pub type ServerShard = urd_api::shard::Shard<ServerHost>;
@@ -47,8 +52,8 @@ pub fn start_shard(shard: &Rc<ServerShard>) {
 fn new_shard_state(shard_id: usize, shared: &MemberShared) -> ShardState {
     // Watch responses above this size can be sent in fragments.
     let mut hub = WatchHub::new(shared.limits.request_bytes + limits::REQUEST_OVERHEAD_BYTES);
-    // Encoded watch events count towards the member's memory budget.
-    hub.count_in(Arc::clone(&shared.memory));
+    let account = Account::new(&shared.memory, SHARD_FLOOR_BYTES);
+    hub.count_in(account.clone());
     ShardState {
         scrubs: Arc::clone(&shared.metrics.scrubs),
         identity: shared.identity,
@@ -59,13 +64,15 @@ fn new_shard_state(shard_id: usize, shared: &MemberShared) -> ShardState {
         sampler: Rc::new(shared.console.busiest.sampler(shard_id)),
         usage_scans: Cell::new(0),
         slow_calls: Rc::new(SlowCalls::new(Arc::clone(&shared.monitors.slow))),
-        memory: ServiceMemory::new(Arc::clone(&shared.memory), Arc::clone(&shared.service_memory)),
+        account,
+        slow_readers: SlowReaders::new(Arc::clone(&shared.spill_space) as _),
+        queue_key_lanes: Default::default(),
         watchers: RefCell::new(hub),
         v2_watchers: RefCell::default(),
         // As in etcd, `--bcrypt-cost` applies only to v3's users.
         v2_bcrypt_cost: urd_config::auth::BCRYPT_COST_DEFAULT,
         v2_tally: Arc::clone(&shared.monitors.v2_tally),
-        turns: Turns::new(Arc::clone(&shared.memory)),
+        turns: Turns::new(Arc::clone(&shared.waiting_reads)),
     }
 }
 

@@ -3,19 +3,20 @@
 //! A task or thread that needs only one part gets that part, such as the [`Publication`].
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
 
 use urd_api::limits::ServiceLimits;
-use urd_api::memory::SharedServiceMemory;
 use urd_api::migration::Migration;
 use urd_api::shard::Publication;
 use urd_base::identity::MemberIdentity;
 use urd_member::defragmentation::DefragmentationRequests;
+use urd_memory::{MemoryPlan, Pool};
 use urd_monitoring::metrics::Metrics;
-use urd_rpc::fair::MemoryBudget;
 
 use crate::access::ClientAccess;
 use crate::compaction_hashes::{CompactionHashes, OnDamage};
 use crate::observers::CallMonitors;
+use crate::spill_space::SparseFile;
 use crate::startup::Startup;
 use crate::table::ShardTable;
 use urd_insight::data::ConsoleData;
@@ -27,9 +28,11 @@ pub struct MemberShared {
     pub shards: ShardTable,
     pub publication: Arc<Publication>,
     pub access: ClientAccess,
-    /// The memory budget for requests and responses.
-    pub memory: Arc<MemoryBudget>,
-    pub service_memory: Arc<SharedServiceMemory>,
+    pub memory_plan: MemoryPlan,
+    pub memory: Arc<Pool>,
+    pub spill_space: Arc<SparseFile>,
+    /// The large reads that wait for their turn.
+    pub waiting_reads: Arc<AtomicUsize>,
     pub metrics: Arc<Metrics>,
     pub monitors: CallMonitors,
     pub console: Arc<ConsoleData>,

@@ -25,8 +25,6 @@ const ADAPT_INTERVAL: Duration = Duration::from_millis(20);
 /// The shard counts as sharing its CPU if it has waited for the CPU more than
 /// `1 / CPU_WAIT_DIVISOR` of the time.
 const CPU_WAIT_DIVISOR: u32 = 20;
-/// Interval at which a waiting large read checks whether there is memory for its response.
-const MEMORY_RETRY_INTERVAL: Duration = Duration::from_millis(1);
 
 /// Yields until the shard's other runnable tasks have run, and the executor has polled for new
 /// packets.
@@ -42,10 +40,7 @@ pub(crate) async fn grant_turns<N: StateAccess>(shard: Rc<N>) {
     loop {
         turns.wanted().await;
         runtime::sleep(pace.pause).await;
-        if !turns.grant() {
-            // No waiting read has memory for its response yet, so try again later.
-            runtime::sleep(MEMORY_RETRY_INTERVAL).await;
-        }
+        turns.grant();
         let now = Instant::now();
         if now.duration_since(pace.adapted_at) >= ADAPT_INTERVAL {
             pace.adapt(now, cpu_wait_time.read(), shard.published().committed);

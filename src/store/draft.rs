@@ -28,9 +28,9 @@ use super::scan::Scan;
 use super::view::View;
 use super::work::{self, spend};
 
-/// Estimated memory of one transaction operation while its response is built: request, response and
-/// scan.
-pub(super) const OPERATION_BYTES: usize = 1024;
+/// Estimated memory of one operation of a transaction: first its request, and then its response and
+/// its scan.
+pub const OPERATION_BYTES: usize = 512;
 
 /// The response to an applied put, deletion or transaction, without its key-values.
 #[derive(Clone, Debug, PartialEq)]
@@ -51,7 +51,7 @@ pub(super) struct DeferredRead {
     pub(super) operation_index: usize,
     request: RangeRequest,
     /// The response's key-values are read from the store as it was right after this change.
-    until: ChangeId,
+    pub(super) until: ChangeId,
 }
 
 impl DeferredRead {

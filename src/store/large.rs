@@ -38,9 +38,11 @@ const PREV_KV_TAG: u8 = 2 << 3 | 2;
 const PREV_KVS_TAG: u8 = 3 << 3 | 2;
 
 /// A large response that is being measured.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct LargeRead {
     view: View,
+    /// The earliest change as of which any key-values are read. `None` if none are.
+    oldest: Option<ChangeId>,
     /// The response without its key-values.
     response: Operation,
     /// The key-values of a range request that were already encoded when its response turned out to
@@ -52,18 +54,19 @@ pub struct LargeRead {
     measured_reads: VecDeque<MeasuredRead>,
     /// Encoded size of the key-values of `measured_reads`.
     finished_reads_bytes: u64,
-    /// Estimated memory that the unsent response holds, except for the range scan in progress.
+    /// Estimated memory that the unsent response holds, except for `encoded_key_values` and the scan
+    /// in progress.
     held_bytes: usize,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct CurrentRead {
     operation_index: usize,
     scan: Box<Scan>,
     measure: ScanMeasure,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct MeasuredRead {
     operation_index: usize,
     scan: Box<Scan>,
@@ -76,6 +79,7 @@ impl LargeRead {
     /// `encoded_key_values`.
     pub fn range(scan: RangeScan, encoded_key_values: Bytes) -> Self {
         let (view, scan) = scan.into_parts();
+        let oldest = Some(scan.until());
         let response = Operation::ResponseRange(RangeResponse::default());
         let read =
             Self::draft(view, ResponseDraft { response, reads: Vec::new(), operation_count: 1 });
@@ -84,13 +88,14 @@ impl LargeRead {
             scan: Box::new(scan),
             measure: ScanMeasure::default(),
         });
-        Self { held_bytes: encoded_key_values.len(), encoded_key_values, current_read, ..read }
+        Self { oldest, encoded_key_values, current_read, ..read }
     }
 
     /// Prepares to read the key-values that `draft` lacks.
     pub fn draft(view: View, draft: ResponseDraft) -> Self {
         Self {
             view,
+            oldest: draft.reads.iter().map(|read| read.until).min(),
             response: draft.response,
             encoded_key_values: Bytes::new(),
             unmeasured_reads: draft.reads.into_iter(),
@@ -146,8 +151,12 @@ impl LargeRead {
         self.held_bytes + self.current_read.as_ref().map_or(0, |read| read.scan.held_bytes())
     }
 
-    pub fn is_txn(&self) -> bool {
-        matches!(self.response, Operation::ResponseTxn(_))
+    /// See [`RangeScan::move_to`].
+    pub fn move_to(&mut self, view: &View) -> bool {
+        let is_counting =
+            |read: &CurrentRead| read.scan.is_counting() || read.measure.is_counting();
+        !self.current_read.as_ref().is_some_and(is_counting)
+            && move_view(&mut self.view, view, self.oldest)
     }
 
     /// Whether a sort may still add to [`LargeRead::held_bytes`].
@@ -168,7 +177,7 @@ impl LargeRead {
             Operation::ResponseTxn(response) => &mut response.header,
         } = Some(header);
         let mut builder = MessageBuilder {
-            message: LargeMessage::new(self.view),
+            message: LargeMessage::new(self.view, self.oldest),
             measured_reads: self.measured_reads,
             operation_index: 0,
         };
@@ -177,6 +186,14 @@ impl LargeRead {
         assert!(builder.measured_reads.is_empty(), "invariant: each read belongs to an operation");
         builder.message
     }
+}
+
+fn move_view(view: &mut View, newer: &View, oldest: Option<ChangeId>) -> bool {
+    let can_move = oldest.is_none_or(|until| view.reads_alike(newer, until));
+    if can_move {
+        *view = newer.clone();
+    }
+    can_move
 }
 
 /// Lays out a response as a sequence of encoded bytes and of range scans that are encoded later.
@@ -264,6 +281,7 @@ impl MessageBuilder {
 #[derive(Debug)]
 pub struct LargeMessage {
     view: View,
+    oldest: Option<ChangeId>,
     pieces: VecDeque<Piece>,
     left_bytes: u64,
     /// A long value that did not fit into the previous part of the response. The next part
@@ -292,13 +310,18 @@ struct LongValue {
 }
 
 impl LargeMessage {
-    fn new(view: View) -> Self {
-        Self { view, pieces: VecDeque::new(), left_bytes: 0, unfinished_value: None }
+    fn new(view: View, oldest: Option<ChangeId>) -> Self {
+        Self { view, oldest, pieces: VecDeque::new(), left_bytes: 0, unfinished_value: None }
     }
 
     fn push_bytes(&mut self, bytes: Bytes) {
         self.left_bytes += bytes.len() as u64;
         self.pieces.push_back(Piece::Bytes(bytes));
+    }
+
+    /// See [`RangeScan::move_to`].
+    pub fn move_to(&mut self, view: &View) -> bool {
+        move_view(&mut self.view, view, self.oldest)
     }
 
     /// Bytes that are not encoded yet.

@@ -117,7 +117,7 @@ mod tests;
 
 pub use changes::{ChangeBlock, ChangeKeyValue, ChangePlace, KeptChanges};
 pub use check::{check, check_records};
-pub use draft::ResponseDraft;
+pub use draft::{OPERATION_BYTES, ResponseDraft};
 pub use fault::StoreFault;
 pub use hash::{CompactionHash, HashKv, HashScan, StoreHash};
 pub use large::{LargeMessage, LargeRead};

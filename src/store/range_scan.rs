@@ -19,11 +19,13 @@ use super::view::View;
 /// this much of a step's budget.
 const MEASURING_COST_BYTES_MAX: usize = 512;
 
-/// Encodes the response to a `RangeRequest` in steps of bounded work, which all read the same view
+/// Encodes the response to a `RangeRequest` in steps of bounded work, which all read the same state
 /// of the store.
 #[derive(Clone, Debug)]
 pub struct RangeScan {
     view: View,
+    /// The newest revision when the scan began.
+    revision: Revision,
     scan: Scan,
 }
 
@@ -58,8 +60,8 @@ pub struct RangeTail {
 }
 
 impl RangeTail {
-    fn new(view: &View, ScanEnd { more, count }: ScanEnd) -> Self {
-        Self { revision: view.revision(), more, count }
+    fn new(revision: Revision, ScanEnd { more, count }: ScanEnd) -> Self {
+        Self { revision, more, count }
     }
 }
 
@@ -67,7 +69,7 @@ impl RangeScan {
     /// Prepares a scan of the request's range. Fails for compacted and future revisions.
     pub fn new(view: View, request: &RangeRequest) -> Checked<Result<Self, Rejected>> {
         let scan = separate_damage(new_scan(&view, request))?;
-        Ok(scan.map(|scan| Self { scan, view }))
+        Ok(scan.map(|scan| Self { scan, revision: view.revision(), view }))
     }
 
     /// Runs the first [step](Self::step) of a range scan. Clones `view` only if more steps are
@@ -83,8 +85,12 @@ impl RangeScan {
             Ok(scan) => scan,
             Err(rejected) => return Ok(Err(rejected)),
         };
-        Ok(Ok(match encode_next(view, &mut scan, budget_bytes, out)? {
-            RangeStep::More => RangeStart::More(Box::new(Self { view: view.clone(), scan })),
+        Ok(Ok(match encode_next(view, view.revision(), &mut scan, budget_bytes, out)? {
+            RangeStep::More => RangeStart::More(Box::new(Self {
+                view: view.clone(),
+                revision: view.revision(),
+                scan,
+            })),
             RangeStep::Done(tail) => RangeStart::Done(tail),
         }))
     }
@@ -93,7 +99,7 @@ impl RangeScan {
     /// bytes written, and a small cost for each record skipped. One key-value may exceed the
     /// budget.
     pub fn step(&mut self, budget_bytes: usize, out: &mut BytesMut) -> Checked<RangeStep> {
-        encode_next(&self.view, &mut self.scan, budget_bytes, out)
+        encode_next(&self.view, self.revision, &mut self.scan, budget_bytes, out)
     }
 
     /// Finds out whether another key-value follows, without consuming it or reading its value.
@@ -106,12 +112,22 @@ impl RangeScan {
             return Ok(Some(RangeNext::KeyValue));
         }
         self.scan = ahead;
-        Ok(end.map(|end| RangeNext::End(RangeTail::new(&self.view, end))))
+        Ok(end.map(|end| RangeNext::End(RangeTail::new(self.revision, end))))
     }
 
     /// Estimated memory of the keys and values that a sorted range keeps.
     pub fn held_bytes(&self) -> usize {
         self.scan.held_bytes()
+    }
+
+    /// Continues in a newer view, so that the old one can be freed. False if that would change the
+    /// result, as after a compaction.
+    pub fn move_to(&mut self, view: &View) -> bool {
+        let can_move = !self.scan.is_counting() && self.view.reads_alike(view, self.scan.until());
+        if can_move {
+            self.view = view.clone();
+        }
+        can_move
     }
 
     pub(super) fn into_parts(self) -> (View, Scan) {
@@ -127,13 +143,14 @@ fn new_scan(view: &View, request: &RangeRequest) -> Result<Scan, RequestFailure>
 
 fn encode_next(
     view: &View,
+    revision: Revision,
     scan: &mut Scan,
     mut budget_bytes: usize,
     out: &mut BytesMut,
 ) -> Checked<RangeStep> {
     Ok(match scan.step(view.snapshot(), &mut budget_bytes, out)? {
         None => RangeStep::More,
-        Some(end) => RangeStep::Done(RangeTail::new(view, end)),
+        Some(end) => RangeStep::Done(RangeTail::new(revision, end)),
     })
 }
 

@@ -41,12 +41,18 @@ pub(super) struct LengthSink {
 }
 
 /// Progress of [`Scan::measure`], which computes the encoded size of a range's key-values.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct ScanMeasure {
     pub(super) encoded: LengthSink,
     /// A copy of the range scan that runs ahead to add up the response's size without reading
     /// values. The original does not move.
     scan_ahead: Option<Box<Scan>>,
+}
+
+impl ScanMeasure {
+    pub(super) fn is_counting(&self) -> bool {
+        self.scan_ahead.as_ref().is_some_and(|scan| scan.is_counting())
+    }
 }
 
 #[derive(Clone, Debug)]
@@ -216,6 +222,7 @@ impl Scan {
             return Ok(None);
         }
         let Some(count) = self.counter.finish(reader, budget)? else { return Ok(None) };
+        self.counter = Counter::Known(count);
         let count = i64::try_from(count).expect("invariant: fewer keys than i64::MAX");
         let Order::Sorted(sorted) = &mut self.order else {
             return Ok(Some(ScanEnd { more: self.more, count }));
@@ -232,6 +239,16 @@ impl Scan {
             Order::ByKey => 0,
             Order::Sorted(sorted) => sorted.held_bytes(),
         }
+    }
+
+    /// The change as of which the keys are read.
+    pub(super) fn until(&self) -> ChangeId {
+        self.walk.until
+    }
+
+    /// Whether a count is under way. Only that has positions which are valid in just one view.
+    pub(super) fn is_counting(&self) -> bool {
+        self.is_walk_done && matches!(self.counter, Counter::Past(_))
     }
 
     pub(super) fn is_sorted(&self) -> bool {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use urd_base::ids::{Index, Revision, Term};
-use urd_engine::{Checked, EngineExport, EngineSnapshot};
+use urd_engine::{ChangeId, Checked, EngineExport, EngineSnapshot};
 use urd_proto::etcdserverpb::{AlarmMember, AlarmType};
 
 use super::auth::state::Auth;
@@ -107,6 +107,16 @@ impl View {
     /// new revision.
     pub fn has_comparable_revisions(&self) -> bool {
         self.migration_record().is_none()
+    }
+
+    /// Whether a read of the keys as of the change `until` gets the same in `newer` as here.
+    pub(super) fn reads_alike(&self, newer: &Self, until: ChangeId) -> bool {
+        // Within a revision, a read needs the versions that the rest of it supersedes.
+        let is_within = until != ChangeId::last_of(until.revision);
+        newer.compacted().0 <= until.revision.0 - i64::from(is_within)
+            && newer.revision() >= self.revision()
+            && self.has_comparable_revisions()
+            && newer.has_comparable_revisions()
     }
 
     /// Whether etcd could continue with this data. It cannot continue a migration, whose copy may

@@ -147,7 +147,7 @@ pub(super) enum WalkProgress {
 #[derive(Clone, Debug)]
 pub(super) struct Walk {
     /// The walk sees the keys as they were right after this change; later changes are invisible.
-    until: ChangeId,
+    pub(super) until: ChangeId,
     direction: Direction,
     unvisited: Unvisited,
     /// Whether the walk's callback reads the keys' values. This flag only affects prefetching.

@@ -7,6 +7,7 @@ use fnv::FnvBuildHasher;
 use rustix::thread::{CpuSet, sched_getaffinity};
 use thiserror::Error;
 use urd_config::{Config, ListenUrl};
+use urd_memory::MemoryPlan;
 
 use super::memory_limit;
 use super::resources::BYTES_PER_SHARD;
@@ -65,10 +66,10 @@ fn usable_cpu_count() -> Option<NonZeroUsize> {
     std::thread::available_parallelism().ok()
 }
 
-/// Reduces `shards` until they need at most a third of `memory` bytes, but not below one. The rest
-/// stays for data and requests.
+/// Reduces `shards` until they fit into their part of a limit of `memory` bytes, but not below one.
 fn shards_within_memory(shards: NonZeroUsize, memory: u64) -> NonZeroUsize {
-    let fitting = usize::try_from(memory / (3 * BYTES_PER_SHARD)).unwrap_or(usize::MAX);
+    let fitting =
+        usize::try_from(MemoryPlan::of(memory).shards / BYTES_PER_SHARD).unwrap_or(usize::MAX);
     NonZeroUsize::new(fitting).unwrap_or(NonZeroUsize::MIN).min(shards)
 }
 

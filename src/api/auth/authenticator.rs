@@ -53,8 +53,8 @@ pub struct Now {
 }
 
 impl Authenticator {
-    /// `memory_limit` is that of the member. It bounds how many tokens are kept.
-    pub fn new(tokens: Arc<Tokens>, bcrypt_cost: u32, memory_limit: u64) -> Self {
+    /// `token_bytes` is the memory for this shard's tokens.
+    pub fn new(tokens: Arc<Tokens>, bcrypt_cost: u32, token_bytes: u64) -> Self {
         let ttl = match &*tokens {
             Tokens::Simple { ttl } => *ttl,
             // No simple token is ever stored then, so the TTL is not used.
@@ -62,8 +62,8 @@ impl Authenticator {
         };
         Self {
             tokens,
-            simple_tokens: RefCell::new(SimpleTokens::new(ttl, memory_limit)),
-            verified_jwts: RefCell::new(Verified::new(memory_limit)),
+            simple_tokens: RefCell::new(SimpleTokens::new(ttl, token_bytes)),
+            verified_jwts: RefCell::new(Verified::new(token_bytes)),
             passwords: Passwords::default(),
             signing: FairQueue::with_places(SIGNED_AT_ONCE_MAX),
             bcrypt_cost,

@@ -362,9 +362,8 @@ pub struct Verified {
 }
 
 impl Verified {
-    /// `memory_limit` is that of the member.
-    pub fn new(memory_limit: u64) -> Self {
-        let bytes_max = (memory_limit / 128).min(VERIFIED_BYTES_MAX) as usize;
+    pub fn new(planned_bytes: u64) -> Self {
+        let bytes_max = planned_bytes.min(VERIFIED_BYTES_MAX) as usize;
         Self { claims: HashMap::new(), bytes: 0, bytes_max }
     }
 

@@ -20,8 +20,7 @@ use urd_rpc::Redacted;
 const LETTERS: usize = 16;
 /// Beyond this many tokens, a shard evicts some.
 const TOKENS_MAX: u64 = 256 * 1024;
-/// A token takes about 256 bytes, and all together may take a sixteenth of the memory limit.
-const LIMIT_BYTES_PER_TOKEN: u64 = 16 * 256;
+const TOKEN_BYTES: u64 = 256;
 /// Expired tokens are removed when the map has twice as many tokens as after the last removal, and
 /// at least this many.
 const SWEEP_LEN_MIN: usize = 1024;
@@ -109,8 +108,8 @@ impl fmt::Debug for SimpleTokens {
 }
 
 impl SimpleTokens {
-    pub fn new(ttl: Duration, memory_limit: u64) -> Self {
-        let len_max = (memory_limit / LIMIT_BYTES_PER_TOKEN).min(TOKENS_MAX) as usize;
+    pub fn new(ttl: Duration, bytes_max: u64) -> Self {
+        let len_max = (bytes_max / TOKEN_BYTES).min(TOKENS_MAX) as usize;
         Self { ttl, len_max, by_text: HashMap::new(), next_sweep_len: SWEEP_LEN_MIN }
     }
 
@@ -253,7 +252,7 @@ mod tests {
     #[test]
     fn a_flood_of_logins_stays_within_the_limit_and_spares_other_users() {
         let start = Instant::now();
-        let mut tokens = SimpleTokens::new(Duration::from_secs(10), 100 * LIMIT_BYTES_PER_TOKEN);
+        let mut tokens = SimpleTokens::new(Duration::from_secs(10), 100 * TOKEN_BYTES);
         let other = SimpleToken::new(Redacted("bob's".into()), "bob".into(), HASH.clone(), start);
         tokens.insert(Arc::new(other), start);
         let later = start + Duration::from_secs(1);

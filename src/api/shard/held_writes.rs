@@ -1,7 +1,7 @@
 //! Writes that wait because the shard's batches are full.
 //!
 //! They enter the batches in turns by user and connection, so a client with many writes in flight
-//! delays mostly itself. Their connections count their memory, and stop reading when it is too much.
+//! delays mostly itself. They keep their reservations, so further requests wait in their connections.
 
 use std::rc::Weak;
 use std::time::Instant;

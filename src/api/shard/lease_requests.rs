@@ -8,14 +8,13 @@ use tokio::sync::oneshot;
 use urd_base::random::SplitMix64;
 use urd_member::RequestKey;
 use urd_member::lease_request::{LeaseRequest, LeaseResponse};
-
-use crate::memory::Charge;
+use urd_memory::Grant;
 
 struct LeaseWaiter {
     requested_at: Instant,
     /// `None` once the caller has a response, such as a timeout.
     sender: Option<oneshot::Sender<LeaseResponse>>,
-    _charge: Charge,
+    _charge: Grant,
 }
 
 impl LeaseWaiter {
@@ -50,7 +49,7 @@ impl LeaseRequests {
         now: Instant,
         request: LeaseRequest,
         waiter: oneshot::Sender<LeaseResponse>,
-        charge: Charge,
+        charge: Grant,
     ) {
         let key = self.waiters.borrow_mut().insert(LeaseWaiter {
             requested_at: now,

@@ -13,6 +13,7 @@ use urd_base::ids::{LeaseId, MemberId, Revision, Term};
 use urd_member::ShardRequest;
 use urd_member::lease_request::{LeaseRequest, LeaseResponse};
 use urd_member::published::Published;
+use urd_memory::Kind;
 use urd_rpc::fair::Share;
 use urd_rpc::reply::{Reply, Respond};
 use urd_store::command::{BatchBuilder, CommandKind};
@@ -71,15 +72,8 @@ impl<H: ShardHost> StateAccess for Shard<H> {
 }
 
 impl<H: ShardHost> Tasks for Shard<H> {
-    /// A call that waits is a task, so this charges the state of all of them.
     fn spawn(&self, task: impl Future<Output = ()> + 'static) {
-        let charge = self.state.memory.charge_stream(size_of_val(&task));
-        // Without the box, the block below would have space for two copies of the future.
-        let task = Box::pin(task);
-        self.host.spawn(async move {
-            task.await;
-            drop(charge);
-        });
+        self.host.spawn(task);
     }
 
     fn sleep(&self, duration: Duration) -> impl Future<Output = ()> + 'static {
@@ -214,7 +208,7 @@ impl<H: ShardHost> LogAccess for Shard<H> {
 impl<H: ShardHost> LeaderAccess for Shard<H> {
     fn request_lease(&self, request: LeaseRequest) -> oneshot::Receiver<LeaseResponse> {
         let (sender, receiver) = oneshot::channel();
-        let charge = self.state.memory.charge(LEASE_REQUEST_BYTES);
+        let charge = self.state.account.cover(Kind::Buffers, LEASE_REQUEST_BYTES);
         self.lease_requests.add(self.host.now(), request, sender, charge);
         self.send_signal.set();
         receiver

@@ -9,25 +9,21 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
-use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use slab::Slab;
 use urd_base::waker::WakerSlot;
-use urd_rpc::fair::{CHARGED_BYTES_MIN, MemoryBudget, MemoryPressure, charge_until_dropped};
+use urd_memory::Account;
 use urd_store::v2::{FoundEvent, Interest};
 use urd_store::{Checked, View};
 
 use super::json;
-use crate::memory::{Charge, ServiceMemory};
 
 const EVENTS_PER_WATCH_MAX: usize = 100;
 /// A watch queues no further event once it has this many bytes.
 const QUEUED_BYTES_MAX: usize = 256 * 1024;
-/// Under severe memory pressure, a watch queues only one event, of at most this size.
-const EVENT_BYTES_MAX_UNDER_PRESSURE: usize = 4096;
 /// Most v2 events that a shard delivers to its watches before it lets other tasks run.
 const EVENTS_PER_SLICE: usize = 256;
 
@@ -63,8 +59,8 @@ struct Watch {
 /// An event that all of its watches share.
 struct QueuedEvent {
     index: u64,
+    /// Has the event's grant, which lasts until all connections have sent it.
     json: Bytes,
-    _charge: Charge,
 }
 
 /// A member's counters of v2 reads and watches, for `/v2/stats/store` and the metrics.
@@ -166,15 +162,10 @@ impl V2WatchHub {
 
     /// Queues up to [`EVENTS_PER_SLICE`] new events of `view` for their watches. Returns whether
     /// `view` has more events.
-    pub(super) fn deliver(
-        &mut self,
-        view: &View,
-        budget: &Arc<MemoryBudget>,
-        memory: &ServiceMemory,
-    ) -> Checked<bool> {
+    pub(super) fn deliver(&mut self, view: &View, account: &Account) -> Checked<bool> {
         self.wake_if_auth_changed(view);
         let read = view.v2_for_each_event(self.next_index, EVENTS_PER_SLICE, |event| {
-            self.queue_event(&event, budget, memory);
+            self.queue_event(&event, account);
             // If damage ends this read, the watches must continue after the events that they
             // already have.
             self.next_index = event.index() + 1;
@@ -211,12 +202,7 @@ impl V2WatchHub {
 
     /// Encodes an event once, and queues it for all its watches. The refresh of a TTL is not
     /// reported.
-    fn queue_event(
-        &mut self,
-        event: &FoundEvent<'_>,
-        budget: &Arc<MemoryBudget>,
-        memory: &ServiceMemory,
-    ) {
+    fn queue_event(&mut self, event: &FoundEvent<'_>, account: &Account) {
         if event.is_refresh() {
             return;
         }
@@ -225,14 +211,11 @@ impl V2WatchHub {
             return;
         }
         let json = json::event(&event.event());
-        // Long JSON has a charge of its own, which lasts until all connections have sent it.
-        let short_bytes = if json.len() < CHARGED_BYTES_MIN { json.capacity() } else { 0 };
-        let _charge = memory.charge(size_of::<QueuedEvent>() + short_bytes);
-        let json = charge_until_dropped(budget, json.into());
-        let event = Rc::new(QueuedEvent { index: event.index(), json, _charge });
-        let pressure = budget.pressure();
+        let index = event.index();
+        let grant = account.try_spare(size_of::<QueuedEvent>() + json.capacity());
+        let event = grant.map(|grant| Rc::new(QueuedEvent { index, json: grant.attach(json) }));
         for watch_id in watch_ids {
-            self.watches[watch_id].add(&event, pressure);
+            self.watches[watch_id].add(index, event.as_ref());
         }
     }
 
@@ -269,8 +252,8 @@ impl V2WatchHub {
 
 impl Watch {
     /// Once its queue has overflowed, a watch takes no more events until it has read the history.
-    fn add(&mut self, event: &Rc<QueuedEvent>, pressure: MemoryPressure) {
-        let index = event.index;
+    /// The same goes for an event for which there is no memory (`None`).
+    fn add(&mut self, index: u64, event: Option<&Rc<QueuedEvent>>) {
         if index < self.first_index || self.missed_since.is_some() {
             return;
         }
@@ -278,12 +261,8 @@ impl Watch {
             self.events.back().is_none_or(|last| last.index < index),
             "invariant: a watch gets each event once, in order"
         );
-        let has_room = if pressure == MemoryPressure::Severe {
-            self.events.is_empty() && event.json.len() <= EVENT_BYTES_MAX_UNDER_PRESSURE
-        } else {
-            self.events.len() < self.events_max && self.queued_bytes < QUEUED_BYTES_MAX
-        };
-        if has_room {
+        let has_room = self.events.len() < self.events_max && self.queued_bytes < QUEUED_BYTES_MAX;
+        if let Some(event) = event.filter(|_| has_room) {
             self.queued_bytes += event.json.len();
             self.events.push_back(Rc::clone(event));
         } else {
@@ -307,20 +286,16 @@ mod tests {
     struct Scene {
         store: Store,
         hub: V2WatchHub,
-        budget: Arc<MemoryBudget>,
-        memory: ServiceMemory,
+        account: Account,
         value: Bytes,
     }
 
     impl Scene {
         fn new() -> Self {
-            let budget = Arc::new(MemoryBudget::new(16 << 20));
-            let memory = ServiceMemory::new(Arc::clone(&budget), Arc::default());
             Self {
                 store: Store::new(),
                 hub: V2WatchHub::default(),
-                budget,
-                memory,
+                account: Account::new(&urd_memory::Pool::new(16 << 20), 0),
                 value: Bytes::new(),
             }
         }
@@ -349,7 +324,7 @@ mod tests {
         }
 
         fn deliver(&mut self) {
-            while self.hub.deliver(&self.store.view(), &self.budget, &self.memory).unwrap() {}
+            while self.hub.deliver(&self.store.view(), &self.account).unwrap() {}
         }
 
         /// The paths of the events that a watch has got, and why it has to read the history.
@@ -441,12 +416,11 @@ mod tests {
             scene.happens(WriteAction::Set, path);
             scene.deliver();
         }
-        assert!(scene.budget.used() < scene.budget.budget());
-        assert_ne!(scene.budget.pressure(), MemoryPressure::Low);
+        assert!(scene.account.pool().total() < 3 << 20 && scene.account.spare() < 200_000);
         let received: Vec<_> = watches.into_iter().map(|id| scene.received(id)).collect();
         assert!(received.iter().all(|(_, missed)| missed.is_some()));
         assert_eq!((received[0].0.len(), received[19].0.len()), (2, 0));
-        assert_eq!(scene.budget.pressure(), MemoryPressure::Low);
+        assert_eq!(scene.account.pool().total(), 0);
     }
 
     #[test]
@@ -457,9 +431,9 @@ mod tests {
         scene.happens(WriteAction::Set, "/k");
         scene.deliver();
         let unsent = scene.hub.poll(watch, &mut Context::from_waker(Waker::noop()));
-        assert!(unsent.is_ready() && scene.budget.used() >= 100_000);
+        assert!(unsent.is_ready() && scene.account.pool().total() >= 100_000);
         drop(unsent);
-        assert!(scene.budget.used() < 100_000);
+        assert!(scene.account.pool().total() < 100_000);
     }
 
     #[test]

@@ -7,8 +7,8 @@ use bytes::Bytes;
 use http::{HeaderValue, Method, Request, Response, StatusCode};
 use urd_base::error::{Rejected, Unavailable};
 use urd_base::limits;
-use urd_base::race::after;
 use urd_member::published::Published;
+use urd_memory::{Account, Grant, Kind};
 use urd_rpc::Status;
 use urd_rpc::body::Body;
 use urd_rpc::call::ClientInfo;
@@ -24,10 +24,8 @@ use super::json;
 use super::parameters::{KeyParameters, error_of};
 use super::refusal::{INSUFFICIENT, internal_error, v2_fail_if_damaged};
 use super::watch::V2WatchBody;
-use crate::memory::Charge;
 use crate::node::{LogAccess, Tasks, WatchAccess, linearizable, with_owned_state, with_timeout};
 use crate::quota;
-use crate::workspace::Workspace;
 
 /// Size above which the JSON of a v2 directory listing is encoded on another thread, so that it
 /// does not block the shard.
@@ -75,16 +73,17 @@ async fn respond<N: LogAccess + WatchAccess>(
     }
     let method = request.method();
     let share = Share { user: None, connection: client.connection };
+    let account = &client.account;
     match WriteAction::of_method(method.as_str(), parameters.prev_exist, parameters.compares()) {
-        Some(action) => write(node, action, &path, &parameters, &share, &admission).await,
+        Some(action) => write(node, action, &path, &parameters, &share, account, &admission).await,
         None if parameters.wait && !parameters.quorum => {
-            start_watch(node, path, &parameters, share, admission)
+            start_watch(node, path, &parameters, account, admission)
         }
         None => {
             if parameters.quorum && method == Method::GET {
                 linearizable(node).await.map_err(internal_error)?;
             }
-            read(node, path, parameters.recursive, &share, &admission).await
+            read(node, path, parameters.recursive, &share, account, &admission).await
         }
     }
 }
@@ -95,56 +94,63 @@ async fn read<N: LogAccess>(
     path: V2Path,
     recursive: bool,
     share: &Share,
+    account: &Account,
     admission: &Admission,
 ) -> Result<Response<Body>, V2Error> {
-    // The listing counts against the memory budget until this function returns.
-    let mut workspace = Workspace::new(&**node);
-    let mut has_waited = false;
-    let (published, read) = loop {
+    // The connection covers the response as soon as this grant ends.
+    let mut grant = account.grant(Kind::Work);
+    let tally = &node.state().v2_tally;
+    loop {
         let published = node.published();
         if !admission.permits_access(&node.state().limits, &published.view) {
             return Err(denial_error(Denied::NotRoot));
         }
-        let may_be_long = has_waited || workspace.may_grow(&**node);
-        let listing = list(node, &published, &path, recursive, may_be_long, share, &mut workspace);
-        if let Some(read) = listing.await.transpose() {
-            break (published, read);
-        }
-        // A long listing starts again once there is memory, and holds none meanwhile.
+        let listed = list(node, &published, &path, recursive, share, &mut grant).await;
+        let needed = match listed.inspect_err(|_| _ = tally.gets_failed.fetch_add(1, Relaxed))? {
+            Listed::Json(json, index) => {
+                tally.gets.fetch_add(1, Relaxed);
+                return Ok(with_indexes(Body::Whole(json), &published, index));
+            }
+            Listed::Needs(bytes) => bytes,
+        };
         drop(published);
-        workspace.wait_to_grow(&**node, share).await;
-        node.state().turns.wait_for_turn(share).await;
-        has_waited = true;
-    };
-    let tally = &node.state().v2_tally;
-    let counter = if read.is_ok() { &tally.gets } else { &tally.gets_failed };
-    counter.fetch_add(1, Relaxed);
-    let (listing, listing_bytes) = read?;
-    let index = listing.index;
-    let json = match listing_bytes {
-        ..=JSON_ON_SHARD_BYTES_MAX => json::event(&listing),
-        _ => node.compute(move || json::event(&listing)).await,
-    };
-    Ok(with_indexes(Body::Whole(json.into()), &published, index))
+        grant.resize_for_retry(0, needed).await.map_err(|_| no_memory_error())?;
+    }
 }
 
-/// Reads a key or directory in slices. Returns the result and its size in bytes, or `None` if it
-/// cannot be answered at once and `may_be_long` is false.
+enum Listed {
+    /// The response's body, and its index.
+    Json(Bytes, u64),
+    /// The listing has outgrown its grant. It needs at least this many bytes.
+    Needs(usize),
+}
+
+/// A smaller listing or value is part of the state of its connection.
+const UNGRANTED_BYTES_MAX: usize = 4096;
+
+/// Reads a key or directory in slices, and encodes it.
 async fn list<N: Tasks>(
     node: &Rc<N>,
     published: &Published,
     path: &V2Path,
     recursive: bool,
-    may_be_long: bool,
     share: &Share,
-    workspace: &mut Workspace,
-) -> Result<Option<(V2Event, usize)>, V2Error> {
+    grant: &mut Grant,
+) -> Result<Listed, V2Error> {
     let path = path.clone();
     let view = published.view.clone();
     let now = node.unix_nanoseconds();
     let listing = node.run_store_read(move || V2Listing::new(view, &path, recursive, now)).await;
     let mut listing = v2_fail_if_damaged(&**node, listing)??;
-    loop {
+    let key_bytes_max = grant.account().pool().grant_bytes_max(Kind::Work) / 2;
+    // One key is served even if it exceeds what a call can get.
+    let mut lacks = |bytes: usize, is_one_key| {
+        let bytes = if is_one_key { bytes.min(key_bytes_max) } else { bytes };
+        let fits = bytes <= grant.bytes().max(UNGRANTED_BYTES_MAX) || grant.try_resize(bytes);
+        (!fits).then_some(Listed::Needs(bytes))
+    };
+    // The parameter `sorted` needs no work: a listing's nodes are always sorted.
+    let event = loop {
         let step_result;
         (listing, step_result) = node
             .run_store_read(with_owned_state(listing, |listing| listing.step(V2_NODES_PER_SLICE)))
@@ -153,22 +159,22 @@ async fn list<N: Tasks>(
             return Err(too_large_error());
         }
         let event = v2_fail_if_damaged(&**node, step_result)?;
-        let is_long = event.is_none() || listing.bytes() > limits::RANGE_AT_ONCE_BYTES;
-        if is_long && !may_be_long {
-            return Ok(None);
-        }
-        // One key is served even if it exceeds the limit of a workspace.
         let is_one_key = event.as_ref().is_some_and(|event| !event.node.dir);
-        if workspace.set(listing.held_bytes()).is_err() && !is_one_key {
-            return Err(no_memory_error());
+        if let Some(needs) = lacks(listing.held_bytes(), is_one_key) {
+            return Ok(needs);
         }
-        // The parameter `sorted` needs no work: a listing's nodes are always sorted.
-        if let Some(event) = event {
-            return Ok(Some((event, listing.bytes())));
+        match event {
+            Some(event) => break event,
+            None => node.state().turns.wait_for_turn(share).await,
         }
-        node.state().turns.wait_for_turn(share).await;
-        workspace.wait_to_grow(&**node, share).await;
-    }
+    };
+    let (index, is_one_key) = (event.index, !event.node.dir);
+    let json = match listing.bytes() {
+        ..=JSON_ON_SHARD_BYTES_MAX => json::event(&event),
+        _ => node.compute(move || json::event(&event)).await,
+    };
+    // Escapes can make the JSON six times as long.
+    Ok(lacks(json.len(), is_one_key).unwrap_or_else(|| Listed::Json(json.into(), index)))
 }
 
 /// Answers `wait=true`: the headers are sent at once, and the body follows with the events.
@@ -176,17 +182,17 @@ fn start_watch<N: Tasks + WatchAccess>(
     node: &Rc<N>,
     path: V2Path,
     parameters: &KeyParameters,
-    share: Share,
+    account: &Account,
     admission: Admission,
 ) -> Result<Response<Body>, V2Error> {
     let published = node.published();
-    let watch = V2WatchBody::new(node, path, parameters, share, admission)?;
+    let watch = V2WatchBody::new(node, path, parameters, account, admission)?;
     Ok(with_indexes(Body::Pieces(Box::new(watch)), &published, published.view.v2_index()))
 }
 
-/// A write holds its value in the parameters, the proposal, the event and the response, and the event
-/// also has the previous value.
-const VALUE_COPIES: usize = 5;
+/// A write holds a value in the parameters, the proposal, the event and the response, where escapes
+/// can make it six times as long.
+const VALUE_COPIES: usize = 7;
 
 async fn write<N: LogAccess>(
     node: &Rc<N>,
@@ -194,9 +200,10 @@ async fn write<N: LogAccess>(
     path: &V2Path,
     parameters: &KeyParameters,
     share: &Share,
+    account: &Account,
     admission: &Admission,
 ) -> Result<Response<Body>, V2Error> {
-    let _response_charge = charge_previous_value(node, path, share).await?;
+    let _grant = grant_for_values(node, path, parameters.value.len(), account).await?;
     let now = node.unix_nanoseconds();
     let change = V2Request {
         action: action.into(),
@@ -221,7 +228,6 @@ async fn write<N: LogAccess>(
         response_to(|reply| quota::refuse(node, reply)).await.ok();
         return Err(internal_error(quota::refusal(node)));
     }
-    let _charge = node.state().memory.charge(VALUE_COPIES * change.value.len());
     let outcome = node.propose_v2(change, share).await;
     let applied_event = outcome.map_err(|error| match Status::from(error) {
         // The store has rejected a guest's write.
@@ -236,31 +242,27 @@ async fn write<N: LogAccess>(
     Ok(event_response(&node.published(), &applied_event, body))
 }
 
-/// The response to a write has the key's previous value, however short the request is. If that value
-/// is long, this waits for memory as a large read does, but only until the write times out.
-async fn charge_previous_value<N: Tasks>(
+/// The response to a write has the key's previous value, however short the request is. This waits for
+/// the memory of both values, but only until the write times out.
+async fn grant_for_values<N: Tasks>(
     node: &Rc<N>,
     path: &V2Path,
-    share: &Share,
-) -> Result<Option<Charge>, V2Error> {
+    value_bytes: usize,
+    account: &Account,
+) -> Result<Option<Grant>, V2Error> {
     let (view, path) = (node.published().view.clone(), path.clone());
     let find = move || V2Listing::new(view, &path, /* recursive */ false, /* now */ 0);
     // The write itself reports any error.
-    let Ok(Ok(listing)) = node.run_store_read(find).await else { return Ok(None) };
-    let value_bytes = listing.bytes();
-    drop(listing);
-    if value_bytes <= limits::RANGE_AT_ONCE_BYTES {
+    let previous = node.run_store_read(find).await.ok().and_then(Result::ok);
+    let bytes = value_bytes + previous.map_or(0, |listing| listing.bytes());
+    if bytes <= UNGRANTED_BYTES_MAX {
         return Ok(None);
     }
-    let turns = &node.state().turns;
-    if turns.memory().is_exhausted() {
-        let turn = after(turns.wait_for_turn(share), Ok(()));
-        let timeout = node.state().limits.request_timeout();
-        with_timeout(&**node, timeout, turn, || Err(Status::from(Unavailable::TimedOut)))
-            .await
-            .map_err(internal_error)?;
-    }
-    Ok(Some(node.state().memory.charge(VALUE_COPIES * value_bytes)))
+    let bytes = (VALUE_COPIES * bytes).min(account.pool().grant_bytes_max(Kind::Work) / 2);
+    let taking = async { Ok(account.take(Kind::Work, bytes).await.ok()) };
+    let timeout = node.state().limits.request_timeout();
+    let timed_out = || Err(Status::from(Unavailable::TimedOut));
+    with_timeout(&**node, timeout, taking, timed_out).await.map_err(internal_error)
 }
 
 /// The expiry time `ttl` seconds after `now`, in nanoseconds of Unix time. `None` on overflow: the

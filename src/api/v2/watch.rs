@@ -7,15 +7,13 @@
 //!
 //! A watch ends without an event when its [`Admission`] no longer holds.
 
-use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
-use urd_base::limits;
+use urd_memory::{Account, Grant, Kind};
 use urd_rpc::body::BodyPieces;
-use urd_rpc::fair::{Share, charge_until_dropped};
 use urd_store::v2::{EventSearch, Interest, V2Error, V2Path};
 
 use super::guard::Admission;
@@ -23,13 +21,14 @@ use super::hub::MissedSince;
 use super::json;
 use super::parameters::KeyParameters;
 use super::refusal::v2_fail_if_damaged;
-use crate::memory::Charge;
-use crate::node::{StateAccess, Tasks, WatchAccess, fail_if_damaged, poll_done};
+use crate::node::{StateAccess, Tasks, WatchAccess, fail_if_damaged};
 
 /// Most events of the v2 history that a watch searches before it yields to other tasks.
 const EVENTS_PER_SLICE: usize = 1024;
 /// Memory of a watch with its entries in the hub, besides the three copies of its path.
 const WATCH_BYTES: usize = 1536;
+/// A shorter event is part of the state of its connection.
+const UNGRANTED_BYTES_MAX: usize = 4096;
 
 /// Sends a limited number of new v2 events to this shard's watches. Returns true if events remain
 /// for another call.
@@ -39,7 +38,7 @@ pub fn deliver_events<N: StateAccess>(node: &N) -> bool {
     if hub.is_empty() {
         return false;
     }
-    let has_more = hub.deliver(&node.published().view, state.turns.memory(), &state.memory);
+    let has_more = hub.deliver(&node.published().view, &state.account);
     fail_if_damaged(node, has_more) == Ok(true)
 }
 
@@ -52,11 +51,12 @@ pub(super) struct V2WatchBody<N: Tasks + WatchAccess> {
     /// The watch's id in the shard's `V2WatchHub`, while it is registered there for new events.
     hub_id: Option<usize>,
     has_ended: bool,
-    share: Share,
-    /// Set while the next event is long, and waits for memory.
-    pending_turn: Option<Pin<Box<dyn Future<Output = ()>>>>,
+    /// For the next event from the history, if that is long.
+    event_grant: Grant,
+    /// The bytes for which that grant waits.
+    awaited_bytes: usize,
     admission: Admission,
-    _charge: Charge,
+    _state_grant: Grant,
 }
 
 impl<N: Tasks + WatchAccess> V2WatchBody<N> {
@@ -66,12 +66,12 @@ impl<N: Tasks + WatchAccess> V2WatchBody<N> {
         node: &Rc<N>,
         path: V2Path,
         parameters: &KeyParameters,
-        share: Share,
+        account: &Account,
         admission: Admission,
     ) -> Result<Self, V2Error> {
         let store_index = node.published().view.v2_index();
         let mut watch = Self {
-            _charge: node.state().memory.charge_stream(WATCH_BYTES + 3 * path.as_str().len()),
+            _state_grant: account.cover(Kind::Lasting, WATCH_BYTES + 3 * path.as_str().len()),
             node: Rc::clone(node),
             // As in etcd, hidden nodes (names that begin with `_`) match among past events.
             // `register` excludes them from new ones.
@@ -83,8 +83,8 @@ impl<N: Tasks + WatchAccess> V2WatchBody<N> {
             },
             hub_id: None,
             has_ended: false,
-            share,
-            pending_turn: None,
+            event_grant: account.grant(Kind::Work),
+            awaited_bytes: 0,
             admission,
         };
         if watch.next_index > store_index {
@@ -146,24 +146,29 @@ impl<N: Tasks + WatchAccess> V2WatchBody<N> {
                 }
                 self.unregister();
             }
-            if !poll_done(&mut self.pending_turn, context) {
-                return Poll::Pending;
+            let awaited_bytes = self.awaited_bytes;
+            if awaited_bytes > 0 {
+                ready!(self.event_grant.poll_resize(context, awaited_bytes)).ok();
+                self.awaited_bytes = 0;
             }
-            let memory = self.node.state().turns.memory();
             let published = self.node.published();
             let search =
                 published.view.v2_event_since(&self.interest, self.next_index, EVENTS_PER_SLICE);
             match v2_fail_if_damaged(&*self.node, search)?? {
-                EventSearch::Found(event)
-                    if event.bytes() > limits::RANGE_AT_ONCE_BYTES && memory.is_exhausted() =>
-                {
-                    let (node, share) = (Rc::clone(&self.node), self.share.clone());
-                    let turn = async move { node.state().turns.wait_for_turn(&share).await };
-                    self.pending_turn = Some(Box::pin(turn));
-                }
                 EventSearch::Found(event) => {
-                    let json = charge_until_dropped(memory, json::event(&event).into());
-                    return Poll::Ready(Ok((event.index, json)));
+                    let json = Bytes::from(json::event(&event));
+                    if json.len() <= UNGRANTED_BYTES_MAX {
+                        return Poll::Ready(Ok((event.index, json)));
+                    }
+                    let account = self.event_grant.account().clone();
+                    let bytes = json.len().min(account.pool().grant_bytes_max(Kind::Work) / 2);
+                    if self.event_grant.try_resize(bytes) {
+                        let grant =
+                            std::mem::replace(&mut self.event_grant, account.grant(Kind::Work));
+                        return Poll::Ready(Ok((event.index, grant.attach(json))));
+                    }
+                    self.event_grant.shrink_to(0);
+                    self.awaited_bytes = bytes;
                 }
                 EventSearch::NotYet => self.register(published.view.v2_index()),
                 EventSearch::More(next_index) => {

@@ -11,16 +11,15 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_lite::future::{or, poll_once};
 use prost::Message;
-use tokio::sync::SemaphorePermit;
 use urd_base::error::{Rejected, Unavailable};
 use urd_base::race::after;
+use urd_memory::{Grant, Kind};
 use urd_proto::etcdserverpb::watch_request::RequestUnion;
 use urd_proto::etcdserverpb::{
     RangeRequest, RangeResponse, TxnRequest, TxnResponse, WatchCreateRequest, WatchRequest,
     WatchResponse,
 };
 use urd_rpc::call::{Call, Credentials};
-use urd_rpc::fair::Share;
 use urd_rpc::method::Method;
 use urd_rpc::reply::{Proven, Reply, unless_cancelled};
 use urd_rpc::status::{CANCELLED, Code, Status};
@@ -137,7 +136,7 @@ impl<N: ApiNode> QueueAgent<N> {
             return decode(&responses.next().await.map_err(with_code_unknown)?);
         };
         drop(responses);
-        let _turn = Box::pin(self.turn_for_long_message(bytes, ready)).await?;
+        let _grant = Box::pin(self.grant_for_long_message(bytes, ready)).await?;
         // The first read has already waited for the quorum.
         self.call(Method::Range, &RangeRequest { serializable: true, ..request }).await
     }
@@ -152,29 +151,27 @@ impl<N: ApiNode> QueueAgent<N> {
             ready().await?;
             return watch.next().await;
         };
-        let _turn = Box::pin(self.turn_for_long_message(bytes, ready)).await?;
+        let _grant = Box::pin(self.grant_for_long_message(bytes, ready)).await?;
         watch.0.unblock();
         watch.next().await
     }
 
-    /// A shard passes on a few long messages at a time, while it has memory. No call keeps its turn
-    /// while it waits for its client.
-    async fn turn_for_long_message(
+    /// The grant to pass on a long message. No call keeps it while it waits for its client.
+    async fn grant_for_long_message(
         &self,
         bytes: usize,
         ready: &impl AsyncFn() -> Result<(), Status>,
-    ) -> Result<SemaphorePermit<'_>, Status> {
-        let state = self.node.state();
-        let share = Share { user: None, connection: self.credentials.client.connection };
+    ) -> Result<Grant, Status> {
+        /// In the pipe, decoded, and encoded again.
+        const COPIES: usize = 3;
+        let account = &self.credentials.client.account;
         loop {
             ready().await?;
-            let place = state.memory.reserve_long_message(bytes).await;
-            if state.turns.memory().is_exhausted() {
-                // The places are taken in order, so waiting with one would undo the fairness of turns.
-                drop(place);
-                state.turns.wait_for_turn(&share).await;
-            } else if let Some(outcome) = poll_once(ready()).await {
-                return outcome.map(|()| place);
+            let bytes = (COPIES * bytes).min(account.pool().grant_bytes_max(Kind::Work) / 2);
+            if let Ok(grant) = account.take(Kind::Work, bytes).await
+                && let Some(outcome) = poll_once(ready()).await
+            {
+                return outcome.map(|()| grant);
             }
         }
     }
@@ -233,7 +230,7 @@ impl<N: ApiNode> QueueAgent<N> {
         key: &Bytes,
         reply: &dyn Reply,
     ) -> Result<LaneGuard, Status> {
-        let lanes = &self.node.state().memory.queue_key_lanes;
+        let lanes = &self.node.state().queue_key_lanes;
         unless_cancelled(reply, async { Ok(lanes.lock(LaneKey::Key(key.clone())).await) }).await
     }
 
@@ -251,7 +248,7 @@ impl<N: ApiNode> QueueAgent<N> {
         // A streaming method reads its request from the stream, not from `Call::message`.
         let streamed = method.streams_requests().then(|| std::mem::take(&mut message));
         let (reply, responses) =
-            pipe::new(pace, user, self.credentials.client.connection, streamed);
+            pipe::new(pace, user, Rc::clone(&self.credentials.client), streamed);
         let credentials = self.credentials.clone();
         let call = Call { method, needs_leader: false, credentials, parent: None, message, reply };
         route(&self.node, call);

@@ -2,51 +2,37 @@
 //!
 //! Most requests share their bytes with their decoded form. Only transactions and lists of URLs can
 //! take many times their size. Such a *heavy* request is refused if it is certain to be invalid.
-//! Otherwise it reserves memory until its call ends, as do lighter transactions with more than a
-//! few items, and waits if that memory is taken.
-//!
-//! Heavy and light transactions have separate pools of memory. A third is for one light transaction
-//! of each connection, so that a client that leaves its responses unread cannot starve the others.
-//! Under severe memory pressure, each connection runs only that one.
+//! Otherwise it waits for a grant, as do lighter transactions with more than a few items.
 
-use std::future::pending;
 use std::rc::Rc;
-use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
-use futures_lite::future::or;
 use urd_base::error::Rejected;
 use urd_base::limits::PROXIED_TXN_ITEMS_MAX;
+use urd_memory::{Grant, Kind};
 use urd_proto::etcdserverpb::TxnRequest;
 use urd_proto::etcdserverpb::request_op::Request;
 use urd_proto::txn::{self, Census};
 use urd_rpc::call::Call;
-use urd_rpc::fair::{Decoded, DecodedPool, MemoryPressure};
+use urd_rpc::layer::{CallStep, Layer};
 use urd_rpc::method::Method;
-use urd_rpc::observed::{CallEnding, CallObserver};
 use urd_rpc::reply::unless_cancelled;
 use urd_rpc::status::{Code, Status};
+use urd_store::OPERATION_BYTES;
 
 use super::requests::{LIGHT_BYTES_MAX, LIGHT_REQUEST_ITEMS_MAX, decode_txn, is_heavy, malformed};
-use crate::fair_queue::{FairQueue, LaneGuard, LaneKey, Requester};
-use crate::node::{Serve, StateAccess, Tasks};
-use crate::workspace::MEMORY_POLL_INTERVAL;
+use crate::node::{Serve, Tasks};
 
-/// Bytes reserved for each operation or compare of a transaction: its decoded form, its response,
-/// and spare list capacity.
-const REQUEST_ITEM_BYTES: usize = 512;
 /// A transaction with at most this many operations and compares is no larger than other calls.
 const UNCOUNTED_ITEMS_MAX: usize = 4;
-/// A transaction with at most this many operations and compares is charged, but never waits.
-const UNRESERVED_ITEMS_MAX: usize = 16;
 
 // Light transactions are admitted without `count_txn` and its depth check, so they must be too
 // small to exceed `DEPTH_MAX`.
 const _: () = assert!(LIGHT_REQUEST_ITEMS_MAX <= txn::DEPTH_MAX);
 
-/// Checks a request before it is decoded, and reserves memory for a transaction. Returns `None` if
+/// Checks a request before it is decoded, and gets the memory for a transaction. Returns `None` if
 /// it has failed the call, or if the call has to wait and then goes to `serve`.
-pub fn admit<N: Tasks>(node: &Rc<N>, mut call: Call, serve: impl Serve<N>) -> Option<Call> {
+pub fn admit<N: Tasks>(node: &Rc<N>, call: Call, serve: impl Serve<N>) -> Option<Call> {
     let state = node.state();
     let items = match call.method {
         // An item (an operation or a compare) takes two bytes or more, so a shorter transaction
@@ -54,11 +40,6 @@ pub fn admit<N: Tasks>(node: &Rc<N>, mut call: Call, serve: impl Serve<N>) -> Op
         Method::Txn if call.message.len() > 2 * UNCOUNTED_ITEMS_MAX => {
             match Census::of_request(&call.message).map(|census| census.items) {
                 Some(..=UNCOUNTED_ITEMS_MAX) => return Some(call),
-                Some(items @ ..=UNRESERVED_ITEMS_MAX) => {
-                    let charge = state.memory.charge(items * REQUEST_ITEM_BYTES);
-                    call.reply = UntilCallEnd(charge).attach(call.reply);
-                    return Some(call);
-                }
                 // A small transaction's limits are checked later, by validation, which reports
                 // errors in etcd's order.
                 Some(items @ ..=LIGHT_REQUEST_ITEMS_MAX) => Ok(items),
@@ -71,105 +52,62 @@ pub fn admit<N: Tasks>(node: &Rc<N>, mut call: Call, serve: impl Serve<N>) -> Op
         method if is_heavy(method, &call.message) => Err(Rejected::MemberBadUrls.into()),
         _ => return Some(call),
     };
-    let items_max = state.turns.memory().budget() / REQUEST_ITEM_BYTES;
-    let refusal = match items {
-        Ok(items) if items <= items_max => return reserve_or_queue(node, call, items, serve),
-        Ok(items) => too_many_items(items, items_max, "the member's --memory-limit"),
-        Err(status) => status,
-    };
-    call.reply.fail(refusal);
+    match items {
+        Ok(items) => return take_or_wait(node, call, items, serve),
+        Err(status) => call.reply.fail(status),
+    }
     None
 }
 
-/// Whether other transactions may have to wait for the memory of this one.
-pub(super) fn may_have_reservation(request: &TxnRequest) -> bool {
+/// Whether other calls may have to wait for the memory of this transaction.
+pub(super) fn may_have_grant(request: &TxnRequest) -> bool {
     let TxnRequest { compare, success, failure } = request;
-    compare.len() + success.len() + failure.len() > UNRESERVED_ITEMS_MAX
+    compare.len() + success.len() + failure.len() > UNCOUNTED_ITEMS_MAX
         || success
             .iter()
             .chain(failure)
             .any(|op| matches!(op.request, Some(Request::RequestTxn(_))))
 }
 
-/// Keeps a value, such as a reservation of memory, until a call ends.
-struct UntilCallEnd<T>(T);
+/// Keeps the grant for a decoded transaction until the response begins, or takes it over.
+struct Decoded(Option<Grant>);
 
-impl<T: 'static> CallObserver for UntilCallEnd<T> {
-    fn ended(self, _: CallEnding<'_>) {}
-}
+impl Layer for Decoded {
+    const FOLLOWS_STREAM: bool = false;
 
-fn queue_and_pool(node: &impl StateAccess, items: usize) -> (&FairQueue, DecodedPool) {
-    let memory = &node.state().memory;
-    match items {
-        ..=LIGHT_REQUEST_ITEMS_MAX => (&memory.light_txn_queue, DecodedPool::Light),
-        _ => (&memory.heavy_txn_queue, DecodedPool::Heavy),
+    fn observe(&mut self, _: CallStep<'_>) {}
+
+    fn take_grant(&mut self) -> Option<Grant> {
+        self.0.take()
     }
 }
 
-fn try_reserve(node: &impl StateAccess, items: usize, pool: DecodedPool) -> Option<Decoded> {
-    let memory = node.state().turns.memory();
-    if pool == DecodedPool::Light && memory.pressure() == MemoryPressure::Severe {
-        return None;
-    }
-    Decoded::reserve(memory, pool, items * REQUEST_ITEM_BYTES)
-}
-
-fn reserve_or_queue<N: Tasks>(
+fn take_or_wait<N: Tasks>(
     node: &Rc<N>,
     mut call: Call,
     items: usize,
     serve: impl Serve<N>,
 ) -> Option<Call> {
-    let (queue, pool) = queue_and_pool(&**node, items);
-    if queue.is_free()
-        && let Some(reservation) = try_reserve(&**node, items, pool)
+    let (account, bytes) = (call.reply.account(), items * OPERATION_BYTES);
+    let items_max = account.pool().grant_bytes_max(Kind::Work) / OPERATION_BYTES;
+    if items <= items_max
+        && let Some(grant) = account.try_take(Kind::Work, bytes)
     {
-        call.reply = UntilCallEnd(reservation).attach(call.reply);
+        call.reply = Decoded(Some(grant)).wrap(call.reply);
         return Some(call);
     }
     node.spawn_with(|node| async move {
-        let reserving = async { Ok(wait_for_reservation(&*node, &call, items).await) };
-        match unless_cancelled(&*call.reply, reserving).await {
-            Ok(reservation) => {
-                call.reply = UntilCallEnd(reservation).attach(call.reply);
+        let too_many = |_| too_many_items(items, items_max, "the member's --memory-limit");
+        let taking = async { account.take(Kind::Work, bytes).await.map_err(too_many) };
+        match unless_cancelled(&*call.reply, taking).await {
+            Ok(grant) => {
+                call.reply = Decoded(Some(grant)).wrap(call.reply);
                 serve(&node, call);
             }
             Err(status) => call.reply.fail(status),
         }
     });
     None
-}
-
-/// Also returns a guard if the reservation is the one that is kept for the call's connection.
-async fn wait_for_reservation<N: Tasks>(
-    node: &N,
-    call: &Call,
-    items: usize,
-) -> (Decoded, Option<LaneGuard>) {
-    let reserve = async |pool| loop {
-        if let Some(reservation) = try_reserve(node, items, pool) {
-            return reservation;
-        }
-        node.state().memory.shared.failed_reservations.fetch_add(1, Relaxed);
-        node.sleep(MEMORY_POLL_INTERVAL).await;
-    };
-    let client = &call.credentials.client;
-    let in_turn = async {
-        let (queue, pool) = queue_and_pool(node, items);
-        let _place = queue.enter(&Requester::new(client, None)).await;
-        (reserve(pool).await, None)
-    };
-    let one_per_connection = async {
-        if items > LIGHT_REQUEST_ITEMS_MAX {
-            return pending().await;
-        }
-        let lanes = &node.state().memory.reserved_txn_lanes;
-        let guard = lanes.lock(LaneKey::Connection(client.connection)).await;
-        // Only one of these polls for memory.
-        let _first = lanes.lock(LaneKey::Address(None)).await;
-        (reserve(DecodedPool::OnePerConnection).await, Some(guard))
-    };
-    or(in_turn, one_per_connection).await
 }
 
 /// Counts all operations and compares of an encoded transaction. Fails if it breaks `--max-txn-ops`

@@ -11,6 +11,7 @@ use futures_lite::future::or;
 use urd_base::error::Rejected;
 use urd_base::ids::{LeaseId, Revision};
 use urd_base::race::after;
+use urd_memory::Account;
 use urd_proto::etcdserverpb::request_op::Request;
 use urd_proto::etcdserverpb::watch_create_request::FilterType;
 use urd_proto::etcdserverpb::{
@@ -32,15 +33,15 @@ use urd_store::{Checked, RangeScan};
 
 use super::agent::{QueueAgent, fail_if_cancelled};
 use super::answers::{respond_in_task, until_uncongested};
+use super::held_view::HeldView;
 use super::lock::{lock, unlock};
 use super::long_message;
 use super::pipe::Pace;
 use super::queue::{
-    NAME_COPIES, QueueKey, QueueLease, is_created_at, is_modified_at, key_read_by,
-    oldest_key_request, operation, prefix_of, read_key, release,
+    QueueKey, QueueLease, is_created_at, is_modified_at, key_read_by, oldest_key_request,
+    operation, prefix_of, read_key, release,
 };
 use super::requests::decode;
-use super::stalls::StallGuard;
 use super::waits::until_unable_to_serve;
 use crate::node::{ApiNode, Tasks, until_stopped};
 
@@ -161,12 +162,13 @@ async fn resign<N: ApiNode>(
 
 async fn leader<N: ApiNode>(agent: &QueueAgent<N>, message: &Bytes, reply: Box<dyn Reply>) {
     let node = &*agent.node;
-    match read_leader(agent, message, &*reply).await.map(|it| LeaderMessage::new(node, it)) {
+    let leader = read_leader(agent, message, &*reply).await;
+    match leader.map(|it| LeaderMessage::new(node, &reply.account(), it)) {
         Ok(LeaderMessage::Whole(message)) => reply.unary(message),
         Ok(message) => {
-            let share = reply.scheduler_share();
+            let (share, account) = (reply.scheduler_share(), reply.account());
             let stream = RefCell::new(reply.stream());
-            let sent = message.send(node, &stream, &share).await;
+            let sent = message.send(node, &stream, &share, &account).await;
             stream.into_inner().finish(sent.err().unwrap_or(Status::OK));
         }
         Err(status) => reply.fail(status),
@@ -194,9 +196,9 @@ enum LeaderMessage {
 }
 
 impl LeaderMessage {
-    fn new(node: &impl Tasks, leader: LeaderResponse) -> Self {
+    fn new(node: &impl Tasks, account: &Account, leader: LeaderResponse) -> Self {
         let whole = Encoded::new(&leader);
-        let Some(kv) = leader.kv.filter(|_| long_message::must_split(node, &whole, 0)) else {
+        let Some(kv) = leader.kv.filter(|_| long_message::must_split(account, &whole, 0)) else {
             return Self::Whole(whole);
         };
         let view = node.published().view.clone();
@@ -225,6 +227,7 @@ impl LeaderMessage {
         node: &impl Tasks,
         stream: &RefCell<Box<dyn ReplyStream>>,
         share: &Share,
+        account: &Account,
     ) -> Result<(), Status> {
         match self {
             Self::Whole(message) => {
@@ -232,10 +235,10 @@ impl LeaderMessage {
                 Ok(())
             }
             Self::InParts(header, scan) => {
-                let encode = move || Self::encode(header, &scan);
-                let stall_guard = &mut StallGuard::new(node, "response");
-                Box::pin(long_message::send_in_parts(node, stream, share, stall_guard, encode))
-                    .await
+                let encode = move |scan: &RangeScan| Self::encode(header, scan);
+                let view = &mut HeldView::new(node, account);
+                let sending = long_message::send_in_parts(node, stream, share, view, *scan, encode);
+                Box::pin(sending).await.map(drop)
             }
         }
     }
@@ -254,17 +257,16 @@ pub(super) fn observe<N: ApiNode>(
         Ok(request) => request,
         Err(status) => return reply.fail(status),
     };
-    let share = reply.scheduler_share();
+    let (share, account) = (reply.scheduler_share(), reply.account());
     let stream = RefCell::new(reply.stream());
     node.spawn_with(|node| async move {
-        let _charge = node.state().memory.charge_stream(NAME_COPIES * name.len());
         // The first future to finish gives the final status, or `None` if the client has gone.
         let client_gone =
             after(poll_fn(|context| stream.borrow_mut().poll_cancelled(context)), None);
         let must_end = until_unable_to_serve(&*node, needs_leader);
         let reporting = async {
             let Err(final_status) =
-                report_leaders(&agent, &prefix_of(&name), &stream, &share).await;
+                report_leaders(&agent, &prefix_of(&name), &stream, &share, &account).await;
             Some(final_status)
         };
         let final_status =
@@ -283,6 +285,7 @@ async fn report_leaders<N: ApiNode>(
     prefix: &Bytes,
     stream: &RefCell<Box<dyn ReplyStream>>,
     share: &Share,
+    account: &Account,
 ) -> Result<Infallible, Status> {
     let ready = async || Ok(poll_fn(|context| stream.borrow_mut().poll_ready(context)).await?);
     let node = &*agent.node;
@@ -304,7 +307,7 @@ async fn report_leaders<N: ApiNode>(
             ..WatchCreateRequest::default()
         };
         let mut leader_watch = agent.watch(request, Pace::Paced);
-        LeaderMessage::new(node, leader).send(node, stream, share).await?;
+        LeaderMessage::new(node, account, leader).send(node, stream, share, account).await?;
         while let Some(WatchResponse { header, events, .. }) =
             agent.next_for_client(&mut leader_watch, &ready).await?
         {
@@ -312,11 +315,13 @@ async fn report_leaders<N: ApiNode>(
             // The events share one buffer, which must be freed before the client is waited for.
             let proclamations: Vec<_> = (events.into_iter())
                 .take_while(|event| event.r#type() != EventType::Delete)
-                .map(|event| LeaderMessage::new(node, LeaderResponse { header, kv: event.kv }))
+                .map(|event| {
+                    LeaderMessage::new(node, account, LeaderResponse { header, kv: event.kv })
+                })
                 .collect();
             let has_left = proclamations.len() < event_count;
             for proclamation in proclamations {
-                proclamation.send(node, stream, share).await?;
+                proclamation.send(node, stream, share, account).await?;
             }
             if has_left {
                 break;

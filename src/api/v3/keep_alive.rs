@@ -18,10 +18,10 @@ use urd_base::error::{Rejected, Unavailable};
 use urd_base::ids::LeaseId;
 use urd_base::limits;
 use urd_member::lease_request::LeaseResponse;
+use urd_memory::{Grant, Kind};
 use urd_proto::etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse};
 use urd_rpc::call::Credentials;
 use urd_rpc::encoded::Encoded;
-use urd_rpc::fair::MemoryPressure;
 use urd_rpc::method::Method;
 use urd_rpc::reply::{Reply, ReplyStream};
 use urd_rpc::status::Status;
@@ -31,7 +31,6 @@ use super::access;
 use super::migration::renewal;
 use super::requests::decode;
 use super::waits::until_unable_to_serve;
-use crate::memory::Charge;
 use crate::node::{LeaderAccess, fail_if_damaged, until_stopped};
 use crate::required_auth;
 
@@ -39,6 +38,9 @@ use crate::required_auth;
 const KEEP_ALIVES_PER_PASS: usize = 256;
 /// Memory of a [`PendingRenewal`] with its channel.
 const PENDING_RENEWAL_BYTES: usize = size_of::<PendingRenewal>() + 96;
+
+/// This many pending renewals are part of the state of their stream.
+const ASSURED_RENEWALS: usize = 4;
 
 pub fn keep_alive<N: LeaderAccess>(
     node: &Rc<N>,
@@ -49,9 +51,9 @@ pub fn keep_alive<N: LeaderAccess>(
     let mut keep_alives = KeepAlives {
         node: Rc::clone(node),
         credentials,
+        grant: reply.account().grant(Kind::Buffers),
         stream: reply.stream(),
         pending_responses: VecDeque::new(),
-        pending_charge: node.state().memory.charge(0),
         is_input_closed: false,
     };
     node.spawn_with(|node| async move {
@@ -78,7 +80,8 @@ struct KeepAlives<N> {
     stream: Box<dyn ReplyStream>,
     /// In the order of the requests.
     pending_responses: VecDeque<PendingRenewal>,
-    pending_charge: Charge,
+    /// For those beyond [`ASSURED_RENEWALS`].
+    grant: Grant,
     /// The client has closed its sending side.
     is_input_closed: bool,
 }
@@ -115,7 +118,7 @@ impl<N: LeaderAccess> KeepAlives<N> {
             }
             self.stream.send(Encoded::new(response));
             self.pending_responses.pop_front();
-            self.charge_pending();
+            self.cover_pending();
         }
         context.waker().wake_by_ref();
         Poll::Pending
@@ -123,12 +126,8 @@ impl<N: LeaderAccess> KeepAlives<N> {
 
     /// Reads keep-alive requests until the stream's queue is full. An error ends the stream.
     fn read_requests(&mut self, context: &mut Context<'_>) -> Result<(), Status> {
-        let pending_max = match self.node.state().turns.memory().pressure() {
-            MemoryPressure::Severe => 1,
-            _ => limits::KEEP_ALIVES_PER_STREAM,
-        };
         while !self.is_input_closed
-            && self.pending_responses.len() < pending_max
+            && self.has_room()
             && let Poll::Ready(request) = self.stream.poll_request(context)
         {
             match request {
@@ -165,15 +164,23 @@ impl<N: LeaderAccess> KeepAlives<N> {
             sample.count(response.encoded_len(), pending_ttl.is_err());
         }
         self.pending_responses.push_back(PendingRenewal { response, pending_ttl });
-        self.charge_pending();
+        self.cover_pending();
     }
 
-    fn charge_pending(&mut self) {
+    fn has_room(&self) -> bool {
+        let pending = self.pending_responses.len();
+        pending < ASSURED_RENEWALS
+            || pending < limits::KEEP_ALIVES_PER_STREAM
+                && self.grant.account().spare() >= PENDING_RENEWAL_BYTES
+    }
+
+    fn cover_pending(&mut self) {
         // Free the space of a burst.
         if self.pending_responses.is_empty() {
             self.pending_responses.shrink_to(4);
         }
-        self.pending_charge.set(self.pending_responses.len() * PENDING_RENEWAL_BYTES);
+        let granted = self.pending_responses.len().saturating_sub(ASSURED_RENEWALS);
+        self.grant.cover(granted * PENDING_RENEWAL_BYTES);
     }
 
     /// Checks that the user may renew a lease. As in etcd, that needs write permission for all keys

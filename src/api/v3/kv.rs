@@ -14,9 +14,9 @@ use urd_base::error::Rejected;
 use urd_base::ids::Revision;
 use urd_base::limits;
 use urd_member::published::Published;
+use urd_memory::Grant;
 use urd_proto::etcdserverpb::{CompactionRequest, RangeRequest, RangeResponse, TxnRequest};
 use urd_rpc::encoded::Encoded;
-use urd_rpc::fair::{HeldMemory, MemoryPressure};
 use urd_rpc::method::Method;
 use urd_rpc::observed::{CallEnding, CallObserver};
 use urd_rpc::reply::{Reply, callback_for};
@@ -260,9 +260,7 @@ fn finish_range<N: Tasks>(
     reply: Box<dyn Reply>,
 ) {
     // The client may leave a large response unread. One that is sent in parts holds no memory then.
-    if encoded.payload_len() > limits::RANGE_AT_ONCE_BYTES
-        && node.state().turns.memory().pressure() != MemoryPressure::Low
-    {
+    if !reply.takes_whole(encoded.payload_len()) {
         return read_in_parts(node, published, request.clone(), None, reply);
     }
     encoded.append(&range_tail(&**node, published, tail));
@@ -302,19 +300,15 @@ fn continue_range_in_turn<N: Tasks>(
     reply: Box<dyn Reply>,
 ) {
     let share = reply.scheduler_share();
-    let memory = node.state().turns.memory();
-    // Under memory pressure, drop the key-values that are encoded so far, rather than hold them
+    // Without memory to spare, drop the key-values that are encoded so far, rather than hold them
     // during the wait.
-    if memory.pressure() != MemoryPressure::Low {
+    let account = reply.account();
+    let Some(grant) = account.try_spare(encoded.payload_len() + scan.held_bytes()) else {
         return read_in_parts(node, &published, request, None, reply);
-    }
-    // The encoded key-values are charged here only during the wait. After it they go into the
-    // response, or are dropped.
-    let mut held_memory = HeldMemory::new(Arc::clone(memory));
-    held_memory.set(encoded.payload_len() + scan.held_bytes());
+    };
     node.spawn_with(|node| async move {
         node.state().turns.wait_for_turn(&share).await;
-        drop(held_memory);
+        drop(grant);
         let scan_slice = run_read_step(&*node, (scan, encoded), |(scan, encoded)| {
             scan.step(limits::RANGE_SLICE_BYTES, encoded.buffer())
         });
@@ -322,38 +316,41 @@ fn continue_range_in_turn<N: Tasks>(
         if let RangeStep::Done(tail) = &step {
             return finish_range(&node, &published, &request, tail, encoded, reply);
         }
-        let has_memory = node.state().turns.memory().pressure() == MemoryPressure::Low;
         // Large values overrun the slices. They are cheap to scan again, and costly to hold for
         // every waiting call.
         let is_small = encoded.payload_len() <= 2 * limits::RANGE_SLICE_BYTES;
-        let partial_scan = (has_memory && is_small).then_some((scan, encoded));
+        let grant = is_small.then(|| account.try_spare(encoded.payload_len())).flatten();
+        // A sort that has to start again must not keep its first keys.
+        let partial_scan = grant.filter(|_| scan.held_bytes() == 0).map(|it| (scan, encoded, it));
         read_in_parts(&node, &published, request, partial_scan, reply);
     });
 }
 
 /// Sends a large `Range` response in parts. `partial_scan` is the scan so far, with the key-values
-/// that it has encoded. Pass `None` to scan from the start, which saves that memory while the
+/// that it has encoded and their grant. Pass `None` to scan from the start, which saves that memory while the
 /// request waits for its turn.
 fn read_in_parts<N: Tasks>(
     node: &Rc<N>,
     published: &Published,
     request: RangeRequest,
-    partial_scan: Option<(RangeScan, Encoded)>,
+    partial_scan: Option<(RangeScan, Encoded, Grant)>,
     reply: Box<dyn Reply>,
 ) {
-    let read = match partial_scan {
-        Some((scan, encoded)) => LargeRead::range(scan, encoded.into_payload()),
+    let (read, head) = match partial_scan {
+        Some((scan, encoded, grant)) => {
+            (LargeRead::range(scan, encoded.into_payload()), Some(grant))
+        }
         None => match fail_if_damaged_or_rejected(
             &**node,
             RangeScan::new(published.view.clone(), &request),
         ) {
-            Ok(scan) => LargeRead::range(scan, Bytes::new()),
+            Ok(scan) => (LargeRead::range(scan, Bytes::new()), None),
             Err(status) => return reply.fail(status),
         },
     };
     let header = node.header(published);
     let details = move || SlowCallDetails::of_range(&request, None);
-    large::answer(node, read, ResponseOrigin::Read, header, reply, details);
+    large::answer(node, read, head, ResponseOrigin::Read, header, reply, details);
 }
 
 /// The fields of a `RangeResponse` that follow its keys.

@@ -1,36 +1,29 @@
 //! Responses that are too large to be encoded at once.
 //!
-//! Each part is encoded when the connection has space for it. A slow client costs only a position
-//! and the view that is read, so the number of large responses is not limited. The keys of a sort
-//! and the operations of a long transaction have to stay in memory, in a [`Workspace`].
+//! They are measured here, and then sent in [`parts`]. The keys of a sort and the operations of a
+//! transaction have to stay in memory. A sort that outgrows its grant frees its keys, waits for a
+//! larger one, and starts again.
 
-use std::future::poll_fn;
 use std::rc::Rc;
-use std::sync::Arc;
 use std::time::Instant;
 
-use bytes::Bytes;
 use urd_base::ids::Revision;
 use urd_base::limits;
-use urd_base::race::after;
+use urd_memory::{Grant, Kind};
 use urd_proto::etcdserverpb::ResponseHeader;
-use urd_rpc::fair::{Credit, HeldMemory, MemoryPressure, Share};
-use urd_rpc::reply::{Reply, ReplyStream, unless_cancelled};
+use urd_rpc::fair::Share;
+use urd_rpc::reply::{Reply, SMALL_RESPONSE_BYTES, unless_cancelled};
 use urd_rpc::slow::SlowCallDetails;
 use urd_rpc::status::{CANCELLED, Code, Status};
-use urd_store::{Checked, LargeMessage, LargeRead};
+use urd_store::LargeRead;
 
-use super::stalls::StallGuard;
-use crate::node::{DAMAGED, Tasks, fail_if_damaged, run_read_step, with_owned_state};
-use crate::workspace::Workspace;
+use super::held_view::HeldView;
+use super::parts::{self, MessageMemory, drop_off_thread_if_large};
+use crate::node::{DAMAGED, Tasks, fail_if_damaged, with_owned_state};
 
 /// Bytes of key-values that one step counts to find a large response's size. Twice an encoding
 /// step, because counting is faster.
 const MEASURE_BYTES: usize = 2 * limits::RANGE_SLICE_BYTES;
-
-/// A response that holds more bytes than this is freed on another thread: it may consist of
-/// millions of allocations.
-const FREED_ON_SHARD_BYTES_MAX: usize = 4 << 20;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ResponseOrigin {
@@ -76,185 +69,103 @@ impl Unsent {
 }
 
 /// Measures the response to `read`, then sends it in parts. Fails if it exceeds
-/// [`limits::RESPONSE_BYTES_MAX`] or the memory budget.
+/// [`limits::RESPONSE_BYTES_MAX`], or needs more memory than a call can get. `head` is the grant for
+/// the key-values that `read` has encoded already.
 pub(super) fn answer<N: Tasks>(
     node: &Rc<N>,
     read: LargeRead,
+    head: Option<Grant>,
     origin: ResponseOrigin,
     header: ResponseHeader,
-    reply: Box<dyn Reply>,
+    mut reply: Box<dyn Reply>,
     details: impl Fn() -> SlowCallDetails + 'static,
 ) {
     let share = reply.scheduler_share();
     let started_at = Instant::now();
-    let revision = Revision(header.revision);
-    let mut workspace = Workspace::new(&**node);
-    if workspace.set(read.held_bytes()).is_err() {
-        return reply.fail(Unsent::NoMemory.status(origin, revision));
-    }
-    let mut stall_guard = StallGuard::new(&**node, "response");
+    let account = reply.account();
+    let work = reply.take_grant().unwrap_or_else(|| account.grant(Kind::Work));
+    let mut memory = MessageMemory { view: HeldView::new(&**node, &account), work, head };
     node.spawn_with(|node| async move {
-        let (read, measured) = measure(&*node, read, &mut workspace, &*reply, &share).await;
-        let held_bytes = read.held_bytes();
-        if let Err(unsent) = measured {
-            // Free the failed read's memory before the error is sent: the client may retry with a
-            // smaller request at once.
-            drop_off_thread_if_large(&*node, read, held_bytes).await;
-            drop(workspace);
-            return reply.fail(unsent.status(origin, revision));
-        }
-        // Stop timing the call for the slow-call log now: the time to send the response depends on
-        // the client.
-        let took = Some(started_at.elapsed());
-        let mut stream = reply.stream();
-        stall_guard.holds(&workspace);
-        if read.is_txn() {
-            stall_guard.holds_txn();
-        }
-        let sent =
-            send(&*node, read.into_message(header), &mut *stream, &share, &mut stall_guard).await;
-        let message = match sent {
-            Ok(message) => message,
-            Err(status) => return stream.finish(status),
+        let read = match Box::pin(measure(&*node, read, &mut memory, &*reply, &share)).await {
+            Ok(read) => read,
+            Err(unsent) => {
+                // The client may retry with a smaller request at once.
+                drop(memory);
+                return reply.fail(unsent.status(origin, Revision(header.revision)));
+            }
         };
-        // The client has gone, or has stopped reading.
-        if message.left() > 0 {
-            drop(stream);
-            return drop_off_thread_if_large(&*node, message, held_bytes).await;
+        // Stop timing the call for the slow-call log now: the time to send the response depends on
+        // the client. This also frees the request.
+        let took = Some(started_at.elapsed());
+        let details = { details }();
+        memory.work.shrink_to(needed_bytes(&read));
+        let mut stream = reply.stream();
+        let message = read.into_message(header);
+        match Box::pin(parts::send(&*node, message, memory, &mut *stream, &share)).await {
+            Ok(()) => {
+                let finish = || stream.finish(Status::OK);
+                node.state().slow_calls.answer_measured(took, finish, || details.clone());
+            }
+            Err(status) => stream.finish(status),
         }
-        let finish = || stream.finish(Status::OK);
-        node.state().slow_calls.answer_measured(took, finish, details);
     });
 }
 
-async fn drop_off_thread_if_large<N: Tasks>(
-    node: &N,
-    unsent: impl Send + 'static,
-    held_bytes: usize,
-) {
-    if held_bytes > FREED_ON_SHARD_BYTES_MAX {
-        node.compute(move || drop(unsent)).await;
-    }
+/// The memory of `read` beyond that of any call.
+fn needed_bytes(read: &LargeRead) -> usize {
+    read.held_bytes().saturating_sub(SMALL_RESPONSE_BYTES)
 }
 
 /// Computes the response's size, one step per turn. The returned `read` knows the size.
 async fn measure<N: Tasks>(
     node: &N,
     mut read: LargeRead,
-    workspace: &mut Workspace,
+    memory: &mut MessageMemory,
     reply: &dyn Reply,
     share: &Share,
-) -> (LargeRead, Result<(), Unsent>) {
-    let sorts = read.sorts();
+) -> Result<LargeRead, Unsent> {
+    let MessageMemory { view, work, .. } = memory;
+    let mut start = read.sorts().then(|| read.clone());
     loop {
         node.state().turns.wait_for_turn(share).await;
-        if sorts {
-            let room = after(workspace.wait_to_grow(node, share), Ok(()));
-            if unless_cancelled(reply, room).await.is_err() {
-                return (read, Err(Unsent::Cancelled));
-            }
+        // This phase does not depend on the client, so it may go on without a grant for its view.
+        if view.renew(node, &mut read).is_ok()
+            && let Some(start) = &mut start
+        {
+            start.move_to(&node.published().view);
         }
         let is_measured;
         (read, is_measured) =
             node.run_store_read(with_owned_state(read, |read| read.measure(MEASURE_BYTES))).await;
-        let Ok(is_measured) = fail_if_damaged(node, is_measured) else {
-            return (read, Err(Unsent::Damaged));
+        let needed = needed_bytes(&read);
+        let unsent = match fail_if_damaged(node, is_measured) {
+            Err(_) => Unsent::Damaged,
+            Ok(_) if reply.cancelled() => Unsent::Cancelled,
+            Ok(_) if read.bytes() > limits::RESPONSE_BYTES_MAX as u64 => Unsent::TooLarge,
+            Ok(is_measured) if needed <= work.bytes() || work.try_resize(needed) => {
+                if is_measured {
+                    return Ok(read);
+                }
+                continue;
+            }
+            Ok(_) => {
+                if let Some(start) = start.take() {
+                    drop_off_thread_if_large(node, std::mem::replace(&mut read, start), needed)
+                        .await;
+                }
+                let retry = work.resize_for_retry(needed_bytes(&read), needed);
+                match unless_cancelled(reply, view.wait(node, &mut read, retry)).await {
+                    Ok(Ok(())) => {
+                        start = read.sorts().then(|| read.clone());
+                        continue;
+                    }
+                    Err(status) if status == CANCELLED => Unsent::Cancelled,
+                    Ok(Err(_)) | Err(_) => Unsent::NoMemory,
+                }
+            }
         };
-        let measured = if reply.cancelled() {
-            Err(Unsent::Cancelled)
-        } else if read.bytes() > limits::RESPONSE_BYTES_MAX as u64 {
-            Err(Unsent::TooLarge)
-        } else if workspace.set(read.held_bytes()).is_err() {
-            Err(Unsent::NoMemory)
-        } else if is_measured {
-            Ok(())
-        } else {
-            continue;
-        };
-        return (read, measured);
+        let held_bytes = read.held_bytes();
+        drop_off_thread_if_large(node, read, held_bytes).await;
+        return Err(unsent);
     }
-}
-
-/// A measured message that is encoded part by part.
-pub(super) trait Parts: Send + 'static {
-    /// Bytes that are not encoded yet.
-    fn left(&self) -> u64;
-    /// Encodes about `bytes` more.
-    fn part(&mut self, bytes: usize) -> Checked<Bytes>;
-    /// Memory that only saves CPU time for the next part.
-    fn cached_bytes(&self) -> usize {
-        0
-    }
-    fn drop_cache(&mut self) {}
-}
-
-impl Parts for LargeMessage {
-    fn left(&self) -> u64 {
-        self.left()
-    }
-
-    fn part(&mut self, bytes: usize) -> Checked<Bytes> {
-        self.part(bytes)
-    }
-
-    fn cached_bytes(&self) -> usize {
-        self.cached_bytes()
-    }
-
-    fn drop_cache(&mut self) {
-        self.drop_cache();
-    }
-}
-
-/// Waits until the client can take a part of the response, and returns the part's best size. `None`
-/// if the client has gone or stalled.
-async fn wait_for_capacity<N: Tasks>(
-    node: &N,
-    stream: &mut dyn ReplyStream,
-    stall_guard: &mut StallGuard,
-) -> Option<usize> {
-    stall_guard.wait(node, poll_fn(|context| stream.poll_capacity(context))).await.ok()?.ok()
-}
-
-/// Sends `message` in parts, without the final gRPC status. Returns `message`, with unsent bytes if
-/// the client left or stalled.
-pub(super) async fn send<N: Tasks, M: Parts>(
-    node: &N,
-    mut message: M,
-    stream: &mut dyn ReplyStream,
-    share: &Share,
-    stall_guard: &mut StallGuard,
-) -> Result<M, Status> {
-    let message_bytes =
-        u32::try_from(message.left()).expect("invariant: the size of the response is limited");
-    stream.begin_message(message_bytes);
-    let mut credit = Credit::default();
-    let mut sent_bytes = 0;
-    let memory = node.state().turns.memory();
-    let mut charge = HeldMemory::new(Arc::clone(memory));
-    while message.left() > 0 {
-        let Some(wanted_bytes) = wait_for_capacity(node, stream, stall_guard).await else { break };
-        let granted_bytes = node.state().turns.next_part(share, &mut credit, wanted_bytes).await;
-        // Check the capacity again: while this call was queued, other calls may have filled the
-        // connection's send buffer.
-        let Some(free_bytes) = wait_for_capacity(node, stream, stall_guard).await else { break };
-        let part_bytes = free_bytes.min(granted_bytes);
-        let part;
-        (message, part) =
-            run_read_step(node, message, move |message| message.part(part_bytes)).await?;
-        if memory.pressure() == MemoryPressure::Severe {
-            message.drop_cache();
-        }
-        charge.set(message.cached_bytes());
-        sent_bytes += part.len() as u64;
-        assert_eq!(
-            sent_bytes + message.left(),
-            u64::from(message_bytes),
-            "invariant: a response has the length that was measured"
-        );
-        if !part.is_empty() {
-            stream.send_part(part);
-        }
-    }
-    Ok(message)
 }

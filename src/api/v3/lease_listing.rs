@@ -1,10 +1,11 @@
 //! Responses that list all leases, or the keys of one. A long list is measured first and then sent in
-//! parts, like a [`large`] range, so it is never in memory as a whole.
+//! parts, like a [large](super::large) range, so it is never in memory as a whole.
 
 use bytes::{Bytes, BytesMut};
 use prost::encoding::{WireType, encode_key, encode_varint, message};
 use urd_base::ids::LeaseId;
 use urd_base::limits;
+use urd_memory::{Grant, Kind};
 use urd_proto::etcdserverpb::LeaseStatus;
 use urd_rpc::encoded::Encoded;
 use urd_rpc::fair::Share;
@@ -13,10 +14,9 @@ use urd_rpc::status::{Code, Status};
 use urd_store::{Checked, View};
 
 use super::answers::until_uncongested;
-use super::large::{self, Parts};
-use super::stalls::StallGuard;
+use super::held_view::{Fixed, HeldView, Movable};
+use super::parts::{self, MessageMemory, Parts};
 use crate::node::{Tasks, run_read_step};
-use crate::workspace::Workspace;
 
 /// Protobuf's field numbers of `LeaseLeasesResponse.leases` and `LeaseTimeToLiveResponse.keys`.
 const LEASES_FIELD: u32 = 2;
@@ -77,45 +77,45 @@ impl Listing {
 
     /// Sends `head`, which has the other fields of the response, followed by the list.
     pub(super) async fn answer<N: Tasks>(self, node: &N, head: Encoded, reply: Box<dyn Reply>) {
-        let mut stall_guard = StallGuard::new(node, "response");
-        let mut workspace = Workspace::new(node);
-        match self.prepare(node, head, &*reply, &mut stall_guard, &mut workspace).await {
+        let account = reply.account();
+        let (view, work) = (HeldView::new(node, &account), account.grant(Kind::Work));
+        let mut memory = MessageMemory { view, work, head: None };
+        match self.prepare(node, head, &*reply, &mut memory).await {
             Err(status) => reply.fail(status),
             Ok(Prepared::Whole(response)) => reply.unary(response),
             Ok(Prepared::Measured(message)) => {
                 let share = reply.scheduler_share();
                 let mut stream = reply.stream();
-                stall_guard.holds(&workspace);
-                match large::send(node, message, &mut *stream, &share, &mut stall_guard).await {
-                    Ok(message) if message.left > 0 => {}
-                    Ok(_) => stream.finish(Status::OK),
-                    Err(status) => stream.finish(status),
-                }
+                let sent = parts::send(node, message, memory, &mut *stream, &share).await;
+                stream.finish(sent.err().unwrap_or(Status::OK));
             }
         }
     }
 
-    /// The encoded size of the list. Leaves in `workspace` the longest position, which sending keeps too.
+    /// The encoded size of the list. `grant` gets the longest position, which sending keeps too.
     async fn measure<N: Tasks>(
-        mut self,
+        &self,
         node: &N,
         share: &Share,
-        workspace: &mut Workspace,
+        grant: &mut Grant,
     ) -> Result<usize, Status> {
-        let (mut bytes, mut position_bytes_max) = (0, 0);
-        while self.next.is_some() {
+        let (mut rest, mut bytes) = (self.clone(), 0);
+        while rest.next.is_some() {
             node.state().turns.wait_for_turn(share).await;
-            workspace.wait_to_grow(node, share).await;
             let slice_bytes;
-            (self, slice_bytes) = run_read_step(node, self, |rest| {
+            (rest, slice_bytes) = run_read_step(node, rest, |rest| {
                 let mut slice = BytesMut::new();
                 rest.append(limits::RANGE_SLICE_BYTES, &mut slice).map(|()| slice.len())
             })
             .await?;
             bytes += slice_bytes;
-            position_bytes_max = self.position_bytes().max(position_bytes_max);
-            // One key is served even if it exceeds the limit of a workspace.
-            workspace.set(position_bytes_max).ok();
+            let needed = rest.position_bytes();
+            if needed > grant.bytes() && !grant.try_resize(needed) {
+                (rest, bytes) = (self.clone(), 0);
+                let text = "urd: a key of the lease needs more memory than --memory-limit allows";
+                let retry = grant.resize_for_retry(0, needed).await;
+                retry.map_err(|_| Status::new(Code::ResourceExhausted, text))?;
+            }
         }
         Ok(bytes)
     }
@@ -125,22 +125,21 @@ impl Listing {
         node: &N,
         head: Encoded,
         reply: &dyn Reply,
-        stall_guard: &mut StallGuard,
-        workspace: &mut Workspace,
+        MessageMemory { view, work, .. }: &mut MessageMemory,
     ) -> Result<Prepared, Status> {
-        stall_guard.wait(node, until_uncongested(node, reply)).await??;
+        view.wait(node, &mut Fixed, until_uncongested(node, reply)).await??;
         let head_bytes = Bytes::copy_from_slice(head.payload());
         let ((rest, begun), ()) = run_read_step(node, (self.clone(), head), |(rest, out)| {
             rest.append(limits::RANGE_AT_ONCE_BYTES, out.buffer())
         })
         .await?;
-        if rest.next.is_none() {
+        if rest.next.is_none() && reply.takes_whole(begun.payload_len()) {
             return Ok(Prepared::Whole(begun));
         }
         // Keys may be long, so the call waits for its turn without any, and then starts over.
         drop((rest, begun));
         let (share, head_len) = (reply.scheduler_share(), head_bytes.len());
-        let measuring = self.clone().measure(node, &share, workspace);
+        let measuring = self.measure(node, &share, work);
         let bytes = head_len + unless_cancelled(reply, measuring).await?;
         let max = limits::RESPONSE_BYTES_MAX;
         if bytes > max {
@@ -161,6 +160,12 @@ struct Message {
     head: Bytes,
     listing: Listing,
     left: u64,
+}
+
+impl Movable for Message {
+    fn move_to(&mut self, view: &View) -> bool {
+        Fixed.move_to(view)
+    }
 }
 
 impl Parts for Message {

@@ -12,6 +12,8 @@ use std::task::{Context, Poll};
 use bytes::{Bytes, BytesMut};
 use urd_base::error::Unavailable;
 use urd_base::waker::WakerSlot;
+use urd_memory::Account;
+use urd_rpc::call::ClientInfo;
 use urd_rpc::encoded::Encoded;
 use urd_rpc::reply::{CallEvent, Cancelled, Proven, Reply, ReplyStream, Respond};
 use urd_rpc::status::Status;
@@ -35,14 +37,14 @@ pub(super) enum Pace {
 pub(super) fn new(
     pace: Pace,
     user: Option<Proven>,
-    connection: u64,
+    client: Rc<ClientInfo>,
     request: Option<Bytes>,
 ) -> (Box<dyn Reply>, ResponseReader) {
     let pipe = Rc::new(RefCell::new(Pipe { pace, ..Pipe::default() }));
     let reader = ResponseReader(Rc::clone(&pipe));
     let partial_message = BytesMut::new();
     let writer =
-        ResponseWriter { pipe, user, connection, request, partial_message, announced_bytes: 0 };
+        ResponseWriter { pipe, user, client, request, partial_message, announced_bytes: 0 };
     (Box::new(writer), reader)
 }
 
@@ -138,8 +140,7 @@ struct ResponseWriter {
     pipe: Rc<RefCell<Pipe>>,
     /// Set only for cleanup calls.
     user: Option<Proven>,
-    /// The connection of the client's own call.
-    connection: u64,
+    client: Rc<ClientInfo>,
     /// The request that creates a watch, until the Watch service reads it. `None` for unary calls.
     request: Option<Bytes>,
     /// The parts received so far of a large response, which has `announced_bytes` bytes in all.
@@ -174,7 +175,11 @@ impl Respond for ResponseWriter {
 
 impl Reply for ResponseWriter {
     fn connection(&self) -> u64 {
-        self.connection
+        self.client.connection
+    }
+
+    fn account(&self) -> Account {
+        self.client.account.clone()
     }
 
     fn stream(self: Box<Self>) -> Box<dyn ReplyStream> {

@@ -52,8 +52,6 @@ use crate::node::{ApiNode, with_timeout};
 const LEASE_TTL: i64 = 60;
 /// How long a failed call waits for its cleanup before it responds. The cleanup goes on after that.
 const CLEANUP_WAIT: Duration = Duration::from_secs(7);
-/// The copies of a queue's name that a waiting call holds, in its key and its requests.
-pub(super) const NAME_COPIES: usize = 6;
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct QueueLease {
@@ -152,7 +150,6 @@ impl QueueKey {
         lease: LeaseId,
         value: Option<Bytes>,
     ) -> Result<Option<Self>, Status> {
-        let _charge = agent.node.state().memory.charge_stream(NAME_COPIES * name.len());
         let lease = QueueLease::use_or_grant(agent, lease).await?;
         let prefix = prefix_of(name);
         let key: Bytes = [&prefix[..], lease.id.to_string().as_bytes()].concat().into();

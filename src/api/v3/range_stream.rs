@@ -11,18 +11,17 @@ use std::rc::Rc;
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::Message;
 use urd_base::limits;
-use urd_member::published::Published;
 use urd_proto::etcdserverpb::{RangeRequest, RangeResponse, ResponseHeader};
 use urd_rpc::encoded::Encoded;
-use urd_rpc::fair::{Credit, MemoryPressure, Share};
+use urd_rpc::fair::{Credit, Share};
 use urd_rpc::reply::{Reply, ReplyStream};
 use urd_rpc::status::Status;
 use urd_store::{Checked, RangeNext, RangeScan, RangeStep, RangeTail, validate};
 
+use super::held_view::HeldView;
 use super::kv::check_range_permission;
 use super::long_message;
 use super::requests::decode_valid;
-use super::stalls::StallGuard;
 use crate::node::{
     ApiMeasurement, HostUpkeep, LogAccess, MaintenanceAccess, Tasks, fail_if_damaged_or_rejected,
     run_read_step,
@@ -31,7 +30,7 @@ use crate::read::WaitingRead;
 
 /// Protobuf's field number of `RangeStreamResponse.range_response`.
 const RESPONSE_FIELD: u32 = 1;
-/// The smallest budget for a message under memory pressure.
+/// The smallest budget for a message without memory to spare.
 const SCARCE_BYTES_MIN: usize = 2048;
 
 pub(super) fn call<N: LogAccess + MaintenanceAccess>(
@@ -58,7 +57,8 @@ pub(super) fn answer<N: MaintenanceAccess>(
     }
     let share = reply.scheduler_share();
     let view = published.view.clone();
-    let mut stall_guard = StallGuard::new(&**node, "response");
+    let header = node.header(&published);
+    let mut held_view = HeldView::new(&**node, &reply.account());
     node.spawn_with(|node| async move {
         let scan = node.run_store_read(move || RangeScan::new(view, &request)).await;
         let scan = match fail_if_damaged_or_rejected(&*node, scan) {
@@ -66,29 +66,28 @@ pub(super) fn answer<N: MaintenanceAccess>(
             Err(status) => return reply.fail(status),
         };
         let stream = RefCell::new(reply.stream());
-        let sent = send(&*node, &published, scan, &stream, &share, &mut stall_guard).await;
+        let sent = send(&*node, header, scan, &stream, &share, &mut held_view).await;
         stream.into_inner().finish(sent.err().unwrap_or(Status::OK));
     });
 }
 
 async fn send<N: Tasks>(
     node: &N,
-    published: &Published,
+    header: ResponseHeader,
     mut scan: RangeScan,
     stream: &RefCell<Box<dyn ReplyStream>>,
     share: &Share,
-    stall_guard: &mut StallGuard,
+    view: &mut HeldView,
 ) -> Result<(), Status> {
     let turns = &node.state().turns;
-    let header = node.header(published);
     let capacity = || poll_fn(|context| stream.borrow_mut().poll_capacity(context));
     let mut credit = Credit::default();
     loop {
-        stall_guard.wait(node, capacity()).await??;
+        view.wait(node, &mut scan, capacity()).await??;
         turns.next_part(share, &mut credit, limits::RANGE_SLICE_BYTES).await;
         // What exceeds the client's window waits in memory.
-        let free_bytes = stall_guard.wait(node, capacity()).await??;
-        let bytes = if turns.memory().pressure() == MemoryPressure::Low {
+        let free_bytes = view.wait(node, &mut scan, capacity()).await??;
+        let bytes = if view.account().spare() >= 2 * limits::RANGE_SLICE_BYTES {
             limits::RANGE_SLICE_BYTES
         } else {
             // The other half is for the key-value that crosses the budget.
@@ -98,8 +97,9 @@ async fn send<N: Tasks>(
         let message;
         (scan, message) =
             run_read_step(node, scan, move |scan| next_message(scan, bytes, header)).await?;
-        let encode =
-            move |next| Ok(finish_message(encode_keys(&mut start.clone(), bytes)?.0, next, header));
+        let encode = move |start: &RangeScan, next| {
+            Ok(finish_message(encode_keys(&mut start.clone(), bytes)?.0, next, header))
+        };
         let (message, next) = match message {
             NextMessage::Complete(message, next) => (message, next),
             NextMessage::NoKeys => continue,
@@ -111,17 +111,17 @@ async fn send<N: Tasks>(
                 (scan, next) =
                     run_read_step(node, scan, |scan| scan.peek(limits::RANGE_SLICE_BYTES)).await?;
                 if let Some(next) = next {
-                    break (
-                        run_read_step(node, encode.clone(), move |encode| encode(next)).await?.1,
-                        next,
-                    );
+                    let encoding = run_read_step(node, start.clone(), move |it| encode(it, next));
+                    break (encoding.await?.1, next);
                 }
             },
         };
-        if long_message::must_split(node, &message, free_bytes) {
+        if long_message::must_split(view.account(), &message, free_bytes) {
             drop(message);
-            long_message::send_in_parts(node, stream, share, stall_guard, move || encode(next))
-                .await?;
+            let encode = move |[start, _]: &[RangeScan; 2]| encode(start, next);
+            let sending =
+                long_message::send_in_parts(node, stream, share, view, [start, scan], encode);
+            [_, scan] = Box::pin(sending).await?;
         } else {
             stream.borrow_mut().send(message);
         }

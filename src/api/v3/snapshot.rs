@@ -2,7 +2,7 @@
 //!
 //! Another thread encodes the snapshot from one view. It is at most two pieces ahead of the one
 //! that the client reads, so a slow client costs the memory of three pieces and of the view's old
-//! data. The call ends if the client [stalls](super::stalls).
+//! data. It gets the grants for both before it begins.
 
 use std::future::poll_fn;
 use std::rc::Rc;
@@ -16,6 +16,7 @@ use urd_base::io_scheduler::copy_step;
 use urd_base::progress::{OperationKind, Tracker};
 use urd_base::race::after;
 use urd_formats::etcd::export::{EtcdExport, ExportPlan};
+use urd_memory::{Grant, Kind};
 use urd_proto::etcdserverpb::{ResponseHeader, SnapshotRequest, SnapshotResponse};
 use urd_rpc::encoded::Encoded;
 use urd_rpc::fair::Share;
@@ -24,14 +25,13 @@ use urd_rpc::status::{CANCELLED, Code, Status};
 use urd_store::Checked;
 use urd_store::migration::Phase;
 
+use super::held_view::{Fixed, HeldView, change_bytes};
 use super::requests::decode;
 use super::snapshot_barrier::{self, Freshness};
-use super::stalls::StallGuard;
 use crate::node::{
     ApiMeasurement, HostUpkeep, LeaderAccess, MaintenanceAccess, Tasks, fail_if_damaged,
     with_owned_state,
 };
-use crate::workspace::Workspace;
 
 /// Number of records that the export for `Maintenance.Snapshot` reads in one step. Its thread does
 /// other work between steps.
@@ -66,23 +66,36 @@ pub(super) fn snapshot<N: MaintenanceAccess + LeaderAccess>(
             Ok(freshness) => freshness,
             Err(status) => return reply.fail(status),
         };
-        let mut workspace = Workspace::new(&*node);
         let share = reply.scheduler_share();
-        let room = after(workspace.wait_to_grow(&*node, &share), Ok(()));
+        let mut grant = reply.account().grant(Kind::Work);
+        let room = after(wait_for_memory(&*node, &mut grant), Ok(()));
         if let Err(status) = unless_cancelled(&*reply, room).await {
             return reply.fail(status);
         }
-        // The smallest budget has room for a download.
-        workspace.set(DOWNLOAD_BYTES).ok();
         // The box keeps the calls that wait small.
-        Box::pin(download(&node, &share, &workspace, freshness, needs_leader, reply)).await;
+        Box::pin(download(&node, &share, grant, freshness, needs_leader, reply)).await;
     });
+}
+
+/// Returns when `grant` is enough for a download of the newest view.
+async fn wait_for_memory(node: &impl Tasks, grant: &mut Grant) {
+    loop {
+        // The store's changes have their own part of the memory limit, so a backup never fails for
+        // their size.
+        let bytes_max = grant.account().pool().grant_bytes_max(Kind::Work) / 8 * 7;
+        let bytes = (DOWNLOAD_BYTES + change_bytes(&node.published())).min(bytes_max);
+        if grant.try_resize(bytes) {
+            return;
+        }
+        grant.shrink_to(0);
+        grant.resize((2 * bytes).min(bytes_max)).await.ok();
+    }
 }
 
 async fn download<N: MaintenanceAccess>(
     node: &Rc<N>,
     share: &Share,
-    workspace: &Workspace,
+    grant: Grant,
     freshness: Freshness,
     has_header: bool,
     reply: Box<dyn Reply>,
@@ -105,8 +118,7 @@ async fn download<N: MaintenanceAccess>(
     let metrics_guard =
         SnapshotInProgress { node: Rc::clone(node), snapshot_id: node.upkeep().snapshot_begun() };
     let node = &*metrics_guard.node;
-    let mut stall_guard = StallGuard::new(node, "snapshot");
-    stall_guard.holds(workspace);
+    let mut held_view = HeldView::with_pin(node, grant);
     let tracker = node.upkeep().operations().begin(OperationKind::Backup);
     let plan = ExportPlan::new(view);
     let export = match measure(node, plan, &*reply).await {
@@ -114,7 +126,7 @@ async fn download<N: MaintenanceAccess>(
         Err(status) => return reply.fail(status),
     };
     let mut stream = reply.stream();
-    match send(node, export, header, &mut *stream, share, &tracker, &mut stall_guard).await {
+    match send(node, export, header, &mut *stream, share, &tracker, &mut held_view).await {
         Ok(()) => {
             if freshness == Freshness::Current {
                 node.upkeep().measure(ApiMeasurement::BackedUp);
@@ -170,7 +182,7 @@ async fn send<N: Tasks>(
     stream: &mut dyn ReplyStream,
     share: &Share,
     tracker: &Tracker,
-    stall_guard: &mut StallGuard,
+    held_view: &mut HeldView,
 ) -> Result<(), Option<Status>> {
     let mut blob_bytes = export.next_bytes().unwrap_or(0) as u64;
     tracker.start(blob_bytes + export.remaining_after_next());
@@ -186,7 +198,7 @@ async fn send<N: Tasks>(
         // Another thread encodes the next message while this one waits for the client, and for its
         // turn among the large reads.
         next_encoding = Box::pin(encode_next(export, None));
-        wait_for_capacity(node, stream, stall_guard).await?;
+        wait_for_capacity(node, stream, held_view).await?;
         node.state().turns.wait_for_turn(share).await;
         stream.send(message);
         tracker.advance(blob_bytes);
@@ -203,11 +215,11 @@ async fn wait_for_disk(node: &impl Tasks, wait: Duration) {
 async fn wait_for_capacity<N: Tasks>(
     node: &N,
     stream: &mut dyn ReplyStream,
-    stall_guard: &mut StallGuard,
+    held_view: &mut HeldView,
 ) -> Result<(), Option<Status>> {
     let client_ready = poll_fn(|context| stream.poll_ready(context).map_err(|Cancelled| None));
     let member_stopping = after(node.until_draining(), Err(Some(Unavailable::Stopped.into())));
-    stall_guard.wait(node, client_ready.or(member_stopping)).await?
+    held_view.wait(node, &mut Fixed, client_ready.or(member_stopping)).await?
 }
 
 /// Encodes the snapshot's next chunk as a `SnapshotResponse`, without copying its `blob`. `None`

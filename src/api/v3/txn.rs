@@ -2,24 +2,22 @@
 //!
 //! The store has done the compares and writes, and left a [`ResponseDraft`]. A transaction without
 //! writes makes its draft here. Few key-values are read at once. More are sent like [`large`]
-//! ranges, with their turns and their budget of memory.
+//! ranges, in turns and in parts.
 
 use std::rc::Rc;
-use std::sync::Arc;
 use std::task::Poll;
 
 use urd_base::error::Rejected;
 use urd_base::limits::RANGE_SLICE_BYTES;
 use urd_member::published::Published;
 use urd_proto::etcdserverpb::TxnRequest;
-use urd_rpc::fair::{HeldMemory, MemoryPressure};
-use urd_rpc::reply::{CallEvent, Reply};
+use urd_rpc::reply::{CallEvent, Reply, SMALL_RESPONSE_BYTES};
 use urd_rpc::slow::SlowCallDetails;
 use urd_rpc::status::{CANCELLED, Status};
 use urd_store::{CommandOutcome, CommandResponse, LargeRead, ResponseDraft, TxnRead, View};
 
 use super::answers::{self, answer_later};
-use super::cost::may_have_reservation;
+use super::cost::may_have_grant;
 use super::large::{self, ResponseOrigin};
 use crate::node::{
     ApiMeasurement, DAMAGED, HostUpkeep, MaintenanceAccess, Tasks, fail_if_damaged,
@@ -54,8 +52,8 @@ pub fn answer_write<N: Tasks>(
 
 /// Runs a transaction without writes on the newest state.
 pub fn answer_read<N: MaintenanceAccess>(node: &Rc<N>, request: TxnRequest, reply: Box<dyn Reply>) {
-    // With a reservation, it waits as a large response instead, which ends if its client stalls.
-    if reply.congested() && !may_have_reservation(&request) {
+    // With a grant, it waits as a large response instead, which ends if its client stalls.
+    if reply.congested() && !may_have_grant(&request) {
         return answer_later(node, reply, |node, reply| answer_read(node, request, reply));
     }
     let view = node.published().view.clone();
@@ -94,8 +92,6 @@ async fn draft_in_turns<N: Tasks>(
 ) -> Result<(TxnRead, Result<ResponseDraft, Rejected>), Status> {
     let turns = &node.state().turns;
     let share = reply.scheduler_share();
-    let mut held_memory = HeldMemory::new(Arc::clone(turns.memory()));
-    held_memory.set(read.held_bytes());
     while !reply.cancelled() {
         turns.wait_for_turn(&share).await;
         let draft;
@@ -140,11 +136,9 @@ fn answer_draft<N: Tasks>(
 ) {
     // If the client lags in reading responses, fetch no key-values from the store yet, so that they
     // do not wait in memory.
-    let budget_bytes = if reply.congested() { 0 } else { RANGE_SLICE_BYTES };
-    // The client may also leave this response unread. One that is sent in parts holds no memory then.
-    let has_memory = node.state().turns.memory().pressure() == MemoryPressure::Low;
-    let value_bytes_max =
-        if has_memory { usize::MAX } else { urd_base::limits::RANGE_AT_ONCE_BYTES };
+    // The same goes for more than the connection has room for.
+    let value_bytes_max = reply.room().max(SMALL_RESPONSE_BYTES);
+    let budget_bytes = if reply.congested() { 0 } else { value_bytes_max.min(RANGE_SLICE_BYTES) };
     let complete = move || (draft.complete_within(&view, budget_bytes, value_bytes_max), view);
     read_then(node, complete, move |node, (response, view)| {
         let Ok(response) = fail_if_damaged(&**node, response) else { return reply.fail(DAMAGED) };
@@ -167,7 +161,7 @@ fn answer_draft<N: Tasks>(
                 }
                 let header = node.header_at(&published, draft.revision());
                 let read = LargeRead::draft(view, draft);
-                large::answer(node, read, origin, header, reply, details);
+                large::answer(node, read, None, origin, header, reply, details);
             }
         }
     });

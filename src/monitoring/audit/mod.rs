@@ -46,18 +46,18 @@ pub struct AuditLog {
 }
 
 impl AuditLog {
-    /// Opens the file for appending and starts the writer thread. `memory_limit` is the member's.
+    /// Opens the file for appending and starts the writer thread.
     pub fn start(
         path: &Path,
         rotation: Option<&Rotation>,
-        memory_limit: u64,
+        queue_bytes: u64,
         counts: Arc<AuditCounts>,
         on_thread_start: impl FnOnce() + Send + 'static,
     ) -> Result<Arc<Self>, OpenError> {
         let open_error = |error| OpenError { path: path.to_owned(), error };
         let sink = Sink::open(path, rotation).map_err(open_error)?;
         let writer = AuditWriter::new(path.to_owned(), sink, counts);
-        let queue = WriterQueue::start("urd-audit", queued_bytes_max(memory_limit), move |queue| {
+        let queue = WriterQueue::start("urd-audit", queued_bytes_max(queue_bytes), move |queue| {
             on_thread_start();
             writer.run(&queue);
         });

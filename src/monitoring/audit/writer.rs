@@ -14,8 +14,8 @@ use super::line;
 use super::record::AuditRecord;
 
 /// Memory for audit records that wait to be written. The most is enough for tens of thousands.
-pub(super) fn queued_bytes_max(memory_limit: u64) -> usize {
-    (memory_limit / 32).min(16 << 20) as usize
+pub(super) fn queued_bytes_max(planned_bytes: u64) -> usize {
+    planned_bytes.min(16 << 20) as usize
 }
 
 /// How long the writer thread lets records accumulate before it writes a batch.

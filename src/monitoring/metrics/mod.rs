@@ -48,9 +48,9 @@ use urd_base::traffic::PeerTraffic;
 use urd_formats::archive::ArchiveStatus;
 use urd_insight::symptoms::SymptomLog;
 use urd_member::published::Published;
-use urd_rpc::fair::MemoryBudget;
 
 pub use self::clients::ConnectionCounts;
+pub use self::memory::MemoryUse;
 use self::page::MetricsPage;
 pub use self::process::open_descriptors;
 
@@ -108,7 +108,7 @@ impl Metrics {
         identity: &MemberIdentity,
         limits: &ServiceLimits,
         published: &Published,
-        memory: &MemoryBudget,
+        memory: MemoryUse<'_>,
         v2: &V2Tally,
     ) -> String {
         let mut page = MetricsPage::with_capacity(256 * 1024);

@@ -34,7 +34,7 @@ use http::{Request, Response, Uri, Version, header};
 use hyper::body::{Body as _, Frame, Incoming, SizeHint};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
-use urd_rpc::fair::charge_until_dropped;
+use urd_memory::Grant;
 use urd_rpc::gateway::{
     ConnectionBacklog, SingleRequestBacklog, body_bytes_max, route_checks_password,
     route_ends_with_input, streams_requests,
@@ -67,6 +67,7 @@ pub(super) async fn serve<S: Service>(transport: &ClientTransport, served: &Serv
         ends_with_input: Cell::new(false),
         long_chunks: Rc::default(),
         is_logging_in: Cell::new(false),
+        long_wait: Cell::new(None),
     };
     let service =
         service_fn(|request| async move { Ok::<_, Infallible>(handler.serve(request).await) });
@@ -94,7 +95,7 @@ pub(super) async fn serve<S: Service>(transport: &ClientTransport, served: &Serv
     });
     serving.await;
     if let Some(request) = handler.websocket_request.take()
-        && !control.must_close.get()
+        && !control.is_ended()
     {
         control.enter_phase(ConnectionPhase::WebSocket, connections.current_tick());
         Box::pin(websocket::serve(transport, served, request)).await;
@@ -145,6 +146,8 @@ struct Handler<'a, S> {
     long_chunks: Rc<LongChunks>,
     /// Whether a request that [checks a password](checks_password) has no response yet.
     is_logging_in: Cell<bool>,
+    /// The memory of the latest request, if that is a Lock, Campaign or Observe.
+    long_wait: Cell<Option<Grant>>,
 }
 
 impl<S: Service> Handler<'_, S> {
@@ -164,15 +167,13 @@ impl<S: Service> Handler<'_, S> {
             control: Rc::clone(control),
             is_body_paused: Rc::clone(&self.is_body_paused),
         };
-        let memory = &connections.options().memory;
         response.map(|body| match body {
             // A complete response body leaves the connection idle at once. Only a streamed one
             // keeps it marked busy.
-            Body::Whole(bytes) => ResponseBody {
-                body: Body::Whole(charge_until_dropped(memory, bytes)),
-                long_chunks: None,
-                busy_guard: None,
-            },
+            Body::Whole(_) => {
+                self.long_wait.take();
+                ResponseBody { body, long_chunks: None, busy_guard: None }
+            }
             Body::Pieces(_) => ResponseBody {
                 body,
                 long_chunks: is_chunked.then(|| Rc::clone(&self.long_chunks)),
@@ -192,11 +193,13 @@ impl<S: Service> Handler<'_, S> {
             return accepted;
         }
         let (head, body) = request.into_parts();
-        // The reservation of a large body lasts until the response begins.
-        let (body, _upload) = if is_for_gateway && streams_requests(head.uri.path()) {
-            (Body::Pieces(Box::new(IncomingPieces { body })), None)
+        // The reservation lasts until the response begins.
+        let mut _arrival = None;
+        self.long_wait.take();
+        let body = if is_for_gateway && streams_requests(head.uri.path()) {
+            Body::Pieces(Box::new(IncomingPieces { body }))
         } else {
-            let Options { message_bytes_max, memory, .. } = connections.options();
+            let Options { message_bytes_max, .. } = connections.options();
             let bytes_max = if is_for_gateway {
                 body_bytes_max(*message_bytes_max)
             } else {
@@ -210,27 +213,27 @@ impl<S: Service> Handler<'_, S> {
                 };
                 if control.phase() != phase {
                     control.enter_phase(phase, connections.current_tick());
-                    control.set_awaits_rest(awaits_client, connections.current_tick());
                 }
             };
-            let read = read_whole_body(body, bytes_max, memory, set_awaits_client).await;
+            let read = read_whole_body(body, bytes_max, &control.account, set_awaits_client).await;
             set_awaits_client(false);
-            match read {
-                Ok((bytes, Some(_))) if is_long_wait(head.uri.path()) => {
-                    if !self.served.admit_long_wait() {
-                        return self
-                            .served
-                            .refuse_body(&head, BodyFailure::Stalled)
-                            .map(Body::Whole);
-                    }
-                    (Body::Whole(bytes), None)
+            let admitted = read.and_then(|(bytes, arrival)| {
+                if is_for_gateway && is_long_wait(head.uri.path()) {
+                    let grant = self.served.admit_long_wait(bytes.len());
+                    self.long_wait.set(Some(grant.ok_or(BodyFailure::NoMemory)?));
+                } else {
+                    _arrival = Some(arrival);
                 }
-                Ok((bytes, upload)) => (Body::Whole(bytes), upload),
+                Ok(bytes)
+            });
+            match admitted {
+                Ok(bytes) => Body::Whole(bytes),
                 Err(failure) => return self.served.refuse_body(&head, failure).map(Body::Whole),
             }
         };
         control.enter_phase(ConnectionPhase::Http1Busy, connections.current_tick());
-        self.served.respond(Request::from_parts(head, body), Rc::clone(&self.backlog)).await
+        let request = Request::from_parts(head, body);
+        self.served.respond(&self.served.client, request, Rc::clone(&self.backlog)).await
     }
 }
 

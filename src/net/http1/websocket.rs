@@ -14,7 +14,6 @@ use std::future::{Future, poll_fn};
 use std::io::{self, ErrorKind};
 use std::pin::Pin;
 use std::rc::Rc;
-use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use base64::Engine as _;
@@ -29,7 +28,7 @@ use tungstenite::protocol::frame::coding::{Data, OpCode};
 use tungstenite::protocol::{Role, WebSocketConfig, WebSocketContext};
 use tungstenite::{Error, Message};
 use urd_base::waker::WakerSlot;
-use urd_rpc::fair::HeldMemory;
+use urd_memory::Grant;
 use urd_rpc::gateway::{
     SingleRequestBacklog, body_bytes_max, error_line, refuse, streams_requests,
 };
@@ -123,11 +122,11 @@ pub(super) async fn serve<S: Service>(
         .max_message_size(Some(message_bytes_max))
         .max_frame_size(Some(message_bytes_max));
     let streams_requests = streams_requests(request.uri().path());
-    let admit_long_wait = || served.admit_long_wait();
+    let admit_long_wait = |bytes| served.admit_long_wait(bytes);
     let mut socket = Socket {
         transport,
         admit_long_wait: is_long_wait(request.uri().path()).then_some(&admit_long_wait),
-        buffer_charge: HeldMemory::new(Arc::clone(&served.connections.options().memory)),
+        long_wait: None,
         awaits_only_request: !streams_requests,
         protocol: WebSocketContext::new(Role::Server, Some(config)),
         requests: requests.clone(),
@@ -160,7 +159,7 @@ async fn respond<S: Service>(
         // A method without a request stream takes only the first message.
         Body::Whole(poll_fn(|context| requests.poll_piece(context)).await.unwrap_or_default())
     };
-    served.respond(request.map(|()| body), Rc::new(SingleRequestBacklog)).await
+    served.respond(&served.client, request.map(|()| body), Rc::new(SingleRequestBacklog)).await
 }
 
 /// The client's messages as a request body. Clones share the queue.
@@ -231,9 +230,9 @@ impl ResponseProgress<'_> {
 struct Socket<'a> {
     transport: &'a ClientTransport,
     /// [`ServedConnection::admit_long_wait`], if the call is a Lock, Campaign or Observe.
-    admit_long_wait: Option<&'a dyn Fn() -> bool>,
-    /// The read buffer, after such a call has given up its reservation.
-    buffer_charge: HeldMemory,
+    admit_long_wait: Option<&'a dyn Fn(usize) -> Option<Grant>>,
+    /// The memory of such a call, with the read buffer, after it has given up its reservation.
+    long_wait: Option<Grant>,
     /// The method takes one message, which has not arrived yet.
     awaits_only_request: bool,
     protocol: WebSocketContext,
@@ -303,15 +302,15 @@ impl Socket<'_> {
                 Err(_) => return Err(ConnectionEnded),
             };
             self.transport.end_message();
-            if std::mem::take(&mut self.awaits_only_request) && self.transport.has_upload() {
-                match self.admit_long_wait.map(|admit| admit()) {
+            if std::mem::take(&mut self.awaits_only_request) {
+                match self.admit_long_wait.map(|admit| admit(request.len())) {
                     None => self.transport.set_message_in_service(true),
-                    Some(true) => {
-                        self.buffer_charge.set(request.len());
+                    Some(Some(grant)) => {
+                        self.long_wait = Some(grant);
                         self.transport.end_all_messages();
                     }
-                    Some(false) => {
-                        self.refuse(BodyFailure::Stalled);
+                    Some(None) => {
+                        self.refuse(BodyFailure::NoMemory);
                         break;
                     }
                 }
@@ -439,7 +438,7 @@ mod tests {
             transport.leave_unsent(vec![0; 16 << 20], 0);
             let mut socket = Socket {
                 admit_long_wait: None,
-                buffer_charge: HeldMemory::new(Arc::default()),
+                long_wait: None,
                 awaits_only_request: false,
                 transport: &transport,
                 protocol: WebSocketContext::new(Role::Server, None),

@@ -11,14 +11,13 @@
 use std::cell::{Cell, RefCell, RefMut};
 use std::future::poll_fn;
 use std::rc::Rc;
-use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Instant;
 
 use bytes::Bytes;
 use http::{Response, StatusCode};
+use urd_memory::{Account, Grant, Kind};
 use urd_proto::http2::frame::ErrorCode;
-use urd_rpc::fair::HeldMemory;
 use urd_rpc::gateway::ConnectionBacklog;
 use urd_rpc::slow::SlowCall;
 use urd_rpc::status::DEADLINE_EXCEEDED;
@@ -30,13 +29,12 @@ use urd_rpc::{
 use super::head::{CallMetadata, RequestTarget};
 use super::session::Session;
 use super::stream::{CallState, ResponseEnd, StreamHandle};
-use super::uploads::LOWERED_WINDOW_BYTES;
 use crate::connections::{Connections, Expire};
 use crate::control::Control;
 use crate::options::UNANSWERED_CALLS_MAX;
 
-/// A smaller response is charged by the connection's task, together with others.
-const CHARGED_AT_ONCE_BYTES: usize = 8 * 1024;
+/// A smaller response is covered by the connection's task, together with others.
+const COVERED_AT_ONCE_BYTES: usize = 8 * 1024;
 /// The most that the response to a lease renewal takes of a flow-control window.
 const RENEWAL_RESPONSE_BYTES: usize = 64;
 /// The service may have this many unanswered renewals of a stream, whatever its window.
@@ -53,18 +51,12 @@ pub(crate) struct Calls {
     control: Rc<Control>,
     client: Rc<ClientInfo>,
     session: RefCell<Session>,
-    /// Unread responses and buffered request bodies.
-    buffers_charge: RefCell<HeldMemory>,
-    /// Requests whose handlers are running. They are charged separately, because sending responses
-    /// cannot free them.
-    in_service_charge: RefCell<HeldMemory>,
-    /// The number of requests that the service is working on. `bytes_in_service` has their bytes.
+    /// Covers [`Session::buffered_bytes`].
+    buffers: RefCell<Grant>,
+    /// The number of requests that the service is working on.
     requests_in_service: Cell<usize>,
-    bytes_in_service: Cell<usize>,
     /// The part of `requests_in_service` that is [open-ended](Calls::mark_open_ended).
     open_ended_calls: Cell<usize>,
-    /// The part of `bytes_in_service` that neither a reservation nor the charge for a stream covers.
-    limited_bytes: Cell<usize>,
     /// The connection's task has been woken and has not run since.
     is_connection_woken: Cell<bool>,
     /// Whether received requests wait because the connection is at its limits. If so, a call that
@@ -79,19 +71,15 @@ impl Calls {
         client: Rc<ClientInfo>,
         session: Session,
     ) -> Rc<Self> {
-        let memory = &connections.options().memory;
         Rc::new(Self {
-            buffers_charge: RefCell::new(HeldMemory::new(Arc::clone(memory))),
-            in_service_charge: RefCell::new(HeldMemory::new(Arc::clone(memory))),
+            buffers: RefCell::new(control.account.grant(Kind::Buffers)),
             connections,
             control,
             client,
             session: RefCell::new(session),
             requests_in_service: Cell::new(0),
-            bytes_in_service: Cell::new(0),
             is_connection_woken: Cell::new(false),
             open_ended_calls: Cell::new(0),
-            limited_bytes: Cell::new(0),
             has_waiting_requests: Cell::new(false),
         })
     }
@@ -126,8 +114,7 @@ impl Calls {
 
     #[inline]
     pub(super) fn has_capacity(&self) -> bool {
-        let session = self.session.borrow();
-        self.service_has_capacity(&session) && session.has_capacity()
+        self.service_has_capacity() && self.session.borrow().has_capacity()
     }
 
     /// Whether the request in `slot` is [urgent](is_urgent), and may start ahead of those that wait.
@@ -135,30 +122,34 @@ impl Calls {
         let session = self.session.borrow();
         let target = session.streams.get(slot).and_then(|stream| stream.request.target.as_ref());
         matches!(target, Some(RequestTarget::Call(method, _)) if is_urgent(*method))
-            && self.service_has_capacity(&session)
+            && self.service_has_capacity()
             && session.sender.can_write_data()
     }
 
     #[inline]
-    fn service_has_capacity(&self, session: &Session) -> bool {
+    fn service_has_capacity(&self) -> bool {
         let calls_max = self.connections.options().streams_max.min(UNANSWERED_CALLS_MAX);
         self.requests_in_service.get() - self.open_ended_calls.get() < calls_max as usize
-            && self.limited_bytes.get() <= session.bounds.allowance.in_service_bytes_max
     }
 
-    /// A request in service counts twice, since most are also copied into a batch for raft.
-    pub(super) fn update_memory_charge(&self) {
-        let session = self.session.borrow();
-        self.buffers_charge.borrow_mut().set(session.unsent_bytes());
-        self.in_service_charge
-            .borrow_mut()
-            .set(session.received_bytes() + 2 * self.bytes_in_service.get());
+    #[inline]
+    pub(super) fn cover_buffers(&self) {
+        self.buffers.borrow_mut().cover(self.session.borrow().buffered_bytes());
     }
 
-    /// Charges a stream's data at once, because many streams may send before the connection's task
+    /// The account of the call in `slot`.
+    pub(super) fn account(&self, slot: usize) -> Account {
+        let account = &self.control.account;
+        match self.state().streams.get_mut(slot) {
+            Some(stream) => stream.account.get_or_insert_with(|| account.for_call()).clone(),
+            None => account.clone(),
+        }
+    }
+
+    /// Covers a stream's data at once, because many streams may send before the connection's task
     /// runs.
     fn finish_sending(&self) {
-        self.update_memory_charge();
+        self.cover_buffers();
         self.wake_connection();
     }
 
@@ -216,12 +207,7 @@ impl Calls {
         if let Some(stream) = self.session.borrow_mut().streams.get_mut(slot) {
             stream.call.is_in_service = true;
             stream.call.request_bytes = bytes;
-            if bytes > LOWERED_WINDOW_BYTES && !stream.request.is_admitted() {
-                stream.call.is_limited = true;
-                self.limited_bytes.set(self.limited_bytes.get() + bytes);
-            }
         }
-        self.bytes_in_service.set(self.bytes_in_service.get() + bytes);
         self.requests_in_service.set(self.requests_in_service.get() + 1);
     }
 
@@ -234,9 +220,6 @@ impl Calls {
             return;
         }
         self.open_ended_calls.set(self.open_ended_calls.get() + 1);
-        if std::mem::take(&mut stream.call.is_limited) {
-            self.limited_bytes.set(self.limited_bytes.get() - stream.call.request_bytes);
-        }
         if stream.request.streamed_body.is_none() {
             session.end_upload(slot);
         }
@@ -257,16 +240,18 @@ impl Calls {
         mut pieces: Box<dyn BodyPieces>,
     ) {
         self.session().begin_http(slot, head);
-        if let Some(stream) = self.state().streams.get_mut(slot) {
-            stream.response.has_queue_of_pieces = true;
-        }
         self.mark_open_ended(slot);
         self.wake_connection();
-        while let Some(piece) =
+        while let Some(mut piece) =
             poll_fn(|context| self.poll_piece(slot, &mut *pieces, context)).await
         {
-            self.session().send_part(slot, piece);
-            self.finish_sending();
+            // A long piece has a grant of its own, and other responses may share it.
+            while !piece.is_empty()
+                && let Ok(bytes) = poll_fn(|context| self.state().poll_window(slot, context)).await
+            {
+                self.session().send_part(slot, piece.split_to(bytes.min(piece.len())));
+                self.finish_sending();
+            }
         }
         // If the body has ended within a message, reset the stream so that the client notices.
         // `end` then does nothing.
@@ -281,7 +266,7 @@ impl Calls {
     /// Lets the connection's task see a stream that now waits for memory.
     fn note_waiting<T>(&self, poll: Poll<T>) -> Poll<T> {
         if poll.is_pending() && self.session.borrow().awaits_share {
-            self.connections.retry_later(&self.control);
+            self.wake_connection();
         }
         poll
     }
@@ -337,12 +322,8 @@ impl Calls {
 
         self.requests_in_service
             .set(self.requests_in_service.get() - usize::from(call.is_in_service));
-        self.bytes_in_service.set(self.bytes_in_service.get() - call.request_bytes);
         if call.is_open_ended {
             self.open_ended_calls.set(self.open_ended_calls.get() - 1);
-        }
-        if call.is_limited {
-            self.limited_bytes.set(self.limited_bytes.get() - call.request_bytes);
         }
         if let Some(deadline) = call.deadline {
             self.connections.remove_deadline(deadline);
@@ -449,11 +430,11 @@ impl Respond for CallResponder {
     fn unary(mut self: Box<Self>, message: Encoded) {
         let sent_bytes = self.calls.session().respond_unary(self.slot, message);
         if self.calls.session.borrow().queued_bytes > 0
-            || sent_bytes.is_ok_and(|bytes| bytes > CHARGED_AT_ONCE_BYTES)
+            || sent_bytes.is_ok_and(|bytes| bytes > COVERED_AT_ONCE_BYTES)
         {
-            // Update the memory budget now, because many more responses may be queued before the
+            // Cover it now, because many more responses may be queued before the
             // connection's task runs.
-            self.calls.update_memory_charge();
+            self.calls.cover_buffers();
         }
         if let Ok(bytes) = sent_bytes {
             self.count_sent(bytes);
@@ -495,8 +476,16 @@ impl Reply for CallResponder {
         self.calls.congested()
     }
 
+    fn room(&self) -> usize {
+        self.calls.state().room(self.slot)
+    }
+
     fn connection(&self) -> u64 {
         self.calls.client.connection
+    }
+
+    fn account(&self) -> Account {
+        self.calls.account(self.slot)
     }
 }
 

@@ -12,6 +12,7 @@ use bytes::Bytes;
 use http::request::Parts;
 use http::{HeaderName, HeaderValue, Request, StatusCode, Version};
 use urd_proto::http2::hpack::HeaderFields;
+use urd_rpc::arrival::long_wait_bytes;
 use urd_rpc::cors::{self, Origins};
 use urd_rpc::counters::ClientVersion;
 use urd_rpc::trace_parent::TraceParent;
@@ -48,17 +49,13 @@ impl RequestTarget {
     #[inline]
     pub(super) fn retained_bytes(&self, fields: &HeaderFields) -> usize {
         const ORDINARY_TOKEN_BYTES: usize = 128;
-        /// With the parts of a large response that the gateway queues even under memory pressure.
+        /// With the parts of a large response that the gateway queues even if memory is short.
         const HTTP_TASK_BYTES: usize = 16 * 1024;
-        /// For the watch that such a call opens inside the server. Its task is charged only once it
-        /// runs, when a whole burst of calls may have been admitted.
-        const INNER_WATCH_BYTES: usize = 2048;
         match self {
             Self::Call(method, CallMetadata { token, .. }) => {
                 let token_bytes = token.as_ref().map_or(0, |token| token.0.len());
-                let has_watch = matches!(method, Method::Lock | Method::Campaign | Method::Observe);
-                token_bytes.saturating_sub(ORDINARY_TOKEN_BYTES)
-                    + usize::from(has_watch) * INNER_WATCH_BYTES
+                let wait_bytes = if method.keeps_request() { long_wait_bytes(0) } else { 0 };
+                token_bytes.saturating_sub(ORDINARY_TOKEN_BYTES) + wait_bytes
             }
             // A `HeaderMap` takes more for a field than the 32 bytes that the list counts.
             Self::Http(_) => HTTP_TASK_BYTES + 4 * fields.list_bytes(),

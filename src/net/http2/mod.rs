@@ -28,12 +28,12 @@ mod queue;
 mod response;
 mod sender;
 mod session;
+mod stalls;
 mod stream;
 mod uploads;
 
 use std::future::poll_fn;
 use std::rc::Rc;
-use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
@@ -44,10 +44,12 @@ use http::{Method as HttpMethod, Request, Response, StatusCode, Uri};
 use urd_base::error::Unavailable;
 use urd_base::limits::MEMORY_LIMIT_MIN;
 use urd_base::race::after;
+use urd_memory::reaper::Stall;
+use urd_memory::{Account, Grant, Kind, MemoryPlan, Pool};
 use urd_proto::http2::frame::PREFACE;
-use urd_rpc::fair::{Arrival, MemoryBudget, MemoryPressure, SMALL_UPLOAD_BYTES_MAX, Stalled};
+use urd_rpc::arrival::{Arrival, SMALL_REQUEST_BYTES, long_wait_bytes};
 use urd_rpc::responses::plain;
-use urd_rpc::{Body, BodyPieces, Code, Method, NOT_READY_TEXT, Scope, Service, Status};
+use urd_rpc::{Body, BodyPieces, ClientInfo, Code, Method, NOT_READY_TEXT, Scope, Service, Status};
 use urd_runtime as runtime;
 
 use self::calls::Calls;
@@ -57,18 +59,17 @@ use self::head::{CallMetadata, RequestTarget};
 use self::queue::{End, StreamQueue};
 use self::sender::Sender;
 use self::session::{Session, SessionEvent, Shutdown};
-use self::stream::{Admission, StreamHandle};
-use self::uploads::LOWERED_WINDOW_BYTES;
+use self::stream::StreamHandle;
 use super::acks::AckAge;
 use super::connections::{Connections, Expire};
 use super::control::{ConnectionPhase, Control};
 use super::options::{
-    BYTES_PER_EXTRA_REQUEST, IDLE_FRAMES_PER_SECOND, REQUESTS_PER_POLL, RESETS_PER_SECOND,
-    UNANSWERED_CALLS_MAX, header_list_bytes,
+    BYTES_PER_EXTRA_REQUEST, FLOOR_BYTES, IDLE_FRAMES_PER_SECOND, REQUESTS_PER_POLL,
+    RESETS_PER_SECOND, UNANSWERED_CALLS_MAX, header_list_bytes,
 };
 use super::served::{BodyFailure, ServedConnection};
 use super::statistics::increase;
-use super::transport::{ClientTransport, RECEIVE_BUFFER_BYTES, SHORT_READ_BYTES};
+use super::transport::{ClientTransport, RECEIVE_BUFFER_BYTES};
 
 /// A refusal counts as this many requests against `REQUESTS_PER_POLL`. Its text may repeat a header
 /// that took a single byte on the wire.
@@ -96,7 +97,7 @@ pub(super) async fn serve<S: Service>(
         options.streams_per_connection(),
         options.message_bytes_max,
         guard,
-        &options.memory,
+        &control.account,
     );
     session.origins = options.origins.clone();
     let calls = Calls::new(Rc::clone(connections), Rc::clone(control), Rc::clone(client), session);
@@ -109,7 +110,8 @@ pub(super) async fn serve<S: Service>(
         calls: &calls,
         served: &served,
         unread,
-        header_block: Arrival::new(&options.memory),
+        header_block: Arrival::new(&control.account),
+        awaited_buffers: control.account.grant(Kind::Buffers),
         was_blocked: true,
         waiting_requests: StreamQueue::default(),
         requests_in_poll: 0,
@@ -131,7 +133,7 @@ pub(super) async fn serve<S: Service>(
     transport.leave_unsent(unsent, sent_bytes);
     drop(session);
     // Calls can outlive their connection, and may be waiting for the memory that it has held.
-    calls.update_memory_charge();
+    calls.cover_buffers();
 }
 
 /// The URIs of the plain HTTP requests in `bytes`, which a client has sent first on its connection.
@@ -143,8 +145,8 @@ pub(super) fn requested_uris(bytes: &[u8]) -> Vec<Uri> {
         resets_per_second: RESETS_PER_SECOND,
         ping_interval_min: Duration::ZERO,
     });
-    let mut session =
-        Session::new(u32::MAX, bytes.len(), guard, &Arc::new(MemoryBudget::new(MEMORY_LIMIT_MIN)));
+    let account = Account::new(&Pool::new(MemoryPlan::of(MEMORY_LIMIT_MIN).pool), 0);
+    let mut session = Session::new(u32::MAX, bytes.len(), guard, &account);
     let mut frames = bytes.strip_prefix(PREFACE).unwrap_or_default();
     let mut uris = Vec::new();
     while !frames.is_empty()
@@ -203,6 +205,8 @@ struct Connection<'a, S> {
     /// A header block in several frames. Flow control does not cover it, so a large one waits in the
     /// socket.
     header_block: Arrival,
+    /// Waits in the pool while the connection lacks buffers. It keeps none.
+    awaited_buffers: Grant,
     /// The last poll has left bytes in the transport's buffers.
     was_blocked: bool,
     /// Complete requests that wait because the connection is at its limits.
@@ -255,15 +259,14 @@ impl<S: Service> Connection<'_, S> {
         self.transport.reset_receive_budget();
         self.cached_now = None;
         self.requests_in_poll = 0;
-        if self.control.must_close.get() {
+        if self.control.is_ended() {
             return Poll::Ready(ConnectionEnd::Closed);
         }
         self.calls.rearm_wakeup();
         self.update_buffer_and_rate_limits();
         self.queue_due_goaway_and_ping();
         if self.control.must_sweep.take() {
-            let stalled = self.calls.session().sweep();
-            stalled.into_iter().for_each(|event| self.on_event(event));
+            self.sweep();
         }
         self.admit_uploads(context);
         self.start_waiting_requests();
@@ -286,7 +289,10 @@ impl<S: Service> Connection<'_, S> {
         if self.is_shut_down() {
             return Poll::Ready(ConnectionEnd::Closed);
         }
-        self.finish_poll(is_paused);
+        self.finish_poll(context, is_paused);
+        if self.control.is_ended() {
+            return Poll::Ready(ConnectionEnd::Closed);
+        }
         if !self.waiting_requests.is_empty() && self.calls.has_capacity() {
             context.waker().wake_by_ref();
         }
@@ -294,11 +300,11 @@ impl<S: Service> Connection<'_, S> {
     }
 
     /// Reports the connection's memory and state, and arranges for those that wait to be woken.
-    fn finish_poll(&mut self, is_paused: bool) {
-        self.calls.update_memory_charge();
+    fn finish_poll(&mut self, context: &Context<'_>, is_paused: bool) {
+        self.calls.cover_buffers();
         let is_blocked = is_paused || self.control.is_blocked();
         if std::mem::replace(&mut self.was_blocked, is_blocked) || is_blocked {
-            self.transport.update_memory_charge(self.unread.capacity());
+            self.transport.cover_buffers(self.unread.capacity());
         }
         let mut session = self.calls.state();
         session.wake_if_queue_has_shrunk();
@@ -307,10 +313,36 @@ impl<S: Service> Connection<'_, S> {
         if self.control.has_streams.replace(has_streams) || self.requests_in_poll > 0 {
             self.control.record_use(self.connections.current_tick());
         }
-        // The limits rise again when other connections free memory.
-        let is_waiting = is_paused || session.awaits_share || !self.waiting_requests.is_empty();
-        if is_waiting && session.bounds.allowance.pressure > MemoryPressure::Low {
-            self.connections.retry_later(self.control);
+        let is_held_back = session.awaits_share || !self.waiting_requests.is_empty();
+        if is_paused && session.must_pause_for_uploads() || is_held_back && session.is_over_share()
+        {
+            if self.awaited_buffers.poll_resize(context, 2 * FLOOR_BYTES).is_ready() {
+                self.awaited_buffers.shrink_to(0);
+                self.connections.continue_later(self.control);
+            }
+        } else {
+            self.awaited_buffers.stop_waiting();
+        }
+    }
+
+    /// Reports what has stalled, and ends the streams that the reaper has chosen.
+    #[cold]
+    fn sweep(&mut self) {
+        let session = self.calls.state();
+        let awaits_frame =
+            session.incoming.has_long_partial_frame() && !session.must_pause_for_uploads();
+        drop(session);
+        let delivery = self.transport.check_progress(awaits_frame);
+        let stalls = delivery.map(|it| self.calls.state().sweep(it)).unwrap_or_default();
+        for id in self.control.reaped_streams.take() {
+            let event = self.calls.session().end_stalled(id);
+            event.into_iter().for_each(|event| self.on_event(event));
+        }
+        for Stall { holder: id, idle_ticks, held } in stalls {
+            if self.calls.state().open_streams.contains_key(&id) {
+                let holder = (Rc::clone(self.control), Some(id));
+                self.connections.report_stall(Stall { holder, idle_ticks, held });
+            }
         }
     }
 
@@ -355,20 +387,21 @@ impl<S: Service> Connection<'_, S> {
     /// Reads and handles frames from the socket.
     fn receive(&mut self, context: &mut Context<'_>) -> Result<Received, ConnectionEnd> {
         let transport = self.transport;
-        // A connection exceeds its share by at most one read before it pauses.
-        let is_short = self.calls.state().bounds.allowance.pressure == MemoryPressure::Severe;
-        let read_bytes = if is_short { SHORT_READ_BYTES } else { RECEIVE_BUFFER_BYTES };
         loop {
             if !self.calls.state().sender.can_reply() {
                 return Ok(Received::Blocked);
             }
-            if is_short {
+            // A connection exceeds its allowance by at most one read before it pauses.
+            let read_bytes = self.calls.state().bounds.allowance.up_to(RECEIVE_BUFFER_BYTES);
+            if read_bytes < RECEIVE_BUFFER_BYTES {
+                self.calls.cover_buffers();
+                self.update_buffer_and_rate_limits();
                 let event = self.calls.session().receive_partial_data();
                 if let Some(event) = event.map_err(ConnectionEnd::Failed)? {
                     self.on_event(event);
                 }
             }
-            if !self.has_memory_to_receive(context)? {
+            if !self.has_memory_to_receive(context) {
                 return Ok(Received::Paused);
             }
             if self.unread.is_empty() {
@@ -391,28 +424,19 @@ impl<S: Service> Connection<'_, S> {
     }
 
     #[inline]
-    fn has_memory_to_receive(&mut self, context: &Context<'_>) -> Result<bool, ConnectionEnd> {
+    fn has_memory_to_receive(&mut self, context: &Context<'_>) -> bool {
         let session = self.calls.state();
         let block_bytes = session.incoming.partial_block_bytes();
         if block_bytes == 0 && self.header_block.bytes() == 0 {
-            let awaits_rest = session.incoming.has_long_partial_frame();
-            self.control.set_awaits_rest(awaits_rest, self.connections.current_tick());
-            return Ok(!session.must_pause_for_uploads());
+            return !session.must_pause_for_uploads();
         }
         // If the next block is already longer, it inherits the reservation.
         if block_bytes < self.header_block.bytes() {
             self.header_block.finish();
         }
         self.header_block.set_bytes(block_bytes);
-        let bytes_max = header_list_bytes(&session.memory) as usize;
-        let room = self.header_block.poll_room(context, 0, bytes_max);
-        let awaits_rest = block_bytes > 0 && room.is_ready();
-        self.control.set_awaits_rest(awaits_rest, self.connections.current_tick());
-        if let Poll::Ready(Err(_)) = room {
-            self.header_block.count_refused();
-            return Err(ConnectionEnd::Closed);
-        }
-        Ok(room.is_ready())
+        let bytes_max = header_list_bytes(session.account.pool()) as usize;
+        self.header_block.poll_room(context, 0, bytes_max).is_ready()
     }
 
     /// Leaves the rest in `unread` once `REQUESTS_PER_POLL` is reached.
@@ -558,17 +582,11 @@ impl<S: Service> Connection<'_, S> {
         self.requests_in_poll += body_bytes / BYTES_PER_EXTRA_REQUEST;
         let is_long_wait = target.method().is_some_and(Method::waits_for_others);
         let keeps_request = target.method().is_some_and(Method::keeps_request);
-        if keeps_request && body_bytes > LOWERED_WINDOW_BYTES && !self.served.admit_long_wait() {
-            return self.refuse_body(slot, &target, &Stalled.into());
+        if !self.fit_memory(slot, body_bytes, keeps_request) {
+            self.connections.options().memory.count_refusal();
+            return self.refuse_body(slot, &target, &Unavailable::TooManyRequests.into());
         }
         match (target, body) {
-            (RequestTarget::Call(..), Ok(message))
-                if message.len() > SMALL_UPLOAD_BYTES_MAX
-                    && self.exceeds_reservation(slot, &message) =>
-            {
-                self.connections.options().memory.count_refused();
-                self.calls.refuse(slot, StatusCode::OK, &Unavailable::TooManyRequests.into());
-            }
             (RequestTarget::Call(method, metadata), Ok(message)) => {
                 self.start_call(slot, method, metadata, message);
             }
@@ -584,12 +602,15 @@ impl<S: Service> Connection<'_, S> {
         }
     }
 
-    /// Whether a compressed message has understated its size, while there is no memory to spare.
-    fn exceeds_reservation(&self, slot: usize, message: &Bytes) -> bool {
-        let session = self.calls.state();
-        let admission = session.streams.get(slot).map(|stream| stream.request.admission);
-        !matches!(admission, Some(Admission::Admitted(bytes)) if bytes >= message.len())
-            && session.memory.pressure() == MemoryPressure::Severe
+    /// Whether a complete request has the memory that it needs until its response begins.
+    #[inline]
+    fn fit_memory(&self, slot: usize, bytes: usize, keeps_request: bool) -> bool {
+        let mut session = self.calls.state();
+        if keeps_request && bytes > SMALL_REQUEST_BYTES {
+            session.grant_to_lasting(slot, long_wait_bytes(bytes))
+        } else {
+            session.fit_reservation(slot, bytes)
+        }
     }
 
     fn start_call(&self, slot: usize, method: Method, metadata: CallMetadata, message: Bytes) {
@@ -609,9 +630,11 @@ impl<S: Service> Connection<'_, S> {
         let is_head = parts.method == HttpMethod::HEAD;
         let request = Request::from_parts(parts, body);
         let served = Rc::clone(self.served);
+        let account = calls.account(slot);
+        let client = Rc::new(ClientInfo { account, ..ClientInfo::clone(&served.client) });
         runtime::spawn_local(async move {
             let response =
-                async { Some(served.respond(request, Rc::<Calls>::clone(&calls)).await) };
+                async { Some(served.respond(&client, request, Rc::<Calls>::clone(&calls)).await) };
             let cancelled =
                 after(poll_fn(|context| calls.state().poll_cancelled(slot, context)), None);
             let Some(response) = or(response, cancelled).await else {
@@ -621,7 +644,10 @@ impl<S: Service> Connection<'_, S> {
             let (parts, body) = response.into_parts();
             match body {
                 _ if is_head => calls.respond_http(slot, Response::from_parts(parts, Bytes::new())),
-                Body::Whole(bytes) => calls.respond_http(slot, Response::from_parts(parts, bytes)),
+                Body::Whole(bytes) if bytes.len() <= FLOOR_BYTES => {
+                    calls.respond_http(slot, Response::from_parts(parts, bytes))
+                }
+                Body::Whole(_) => calls.respond_in_pieces(slot, &parts, Box::new(body)).await,
                 Body::Pieces(pieces) => calls.respond_in_pieces(slot, &parts, pieces).await,
             }
         })
@@ -639,8 +665,8 @@ impl<S: Service> Connection<'_, S> {
         let RequestTarget::Http(head) = target else {
             return self.calls.refuse(slot, StatusCode::OK, status);
         };
-        let failure = if *status == Stalled.into() {
-            BodyFailure::Stalled
+        let failure = if *status == Unavailable::TooManyRequests.into() {
+            BodyFailure::NoMemory
         } else {
             let session = self.calls.state();
             BodyFailure::TooLarge(

@@ -3,12 +3,12 @@
 //! A [`Probe`] handles a session's events as the connection's task does. The fuzzer plays the
 //! service: it decides when calls get a response, and checks the counters after every step.
 
-use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use bytes::Bytes;
 use http::{Response, StatusCode};
+use urd_memory::Account;
 use urd_rpc::status::DEADLINE_EXCEEDED;
 use urd_rpc::{Code, Encoded, Method, Scope, Status};
 
@@ -87,7 +87,7 @@ impl Probe {
             resets_per_second: RESETS_PER_SECOND,
             ping_interval_min: Duration::ZERO,
         });
-        let session = Session::new(streams_max, message_bytes_max, guard, &Arc::default());
+        let session = Session::new(streams_max, message_bytes_max, guard, &Account::default());
         Self { session, streams_max: streams_max as usize }
     }
 

@@ -19,7 +19,6 @@ use bytes::Bytes;
 use http::{Response, StatusCode};
 use slab::Slab;
 use urd_proto::http2::frame::{ErrorCode, flag};
-use urd_rpc::fair::MemoryPressure;
 use urd_rpc::status::DROPPED;
 use urd_rpc::{Cancelled, Code, Encoded, Status};
 
@@ -28,7 +27,7 @@ use super::session::Session;
 use super::stream::{Admission, Http2Stream, ResponseEnd, ResponseState, Turn};
 use crate::grpc::{Encoding, incomplete_message};
 use crate::gzip;
-use crate::options::Allowance;
+use crate::options::{Allowance, FLOOR_BYTES, QUEUED_BYTES_MAX, SEND_BUFFER_BYTES};
 
 /// Streams that are woken at a time to produce data. Waking all would cost a pass over thousands of
 /// streams for each send buffer.
@@ -191,11 +190,11 @@ impl Session {
         Poll::Pending
     }
 
-    /// The stream's send window. Under memory pressure, the connection's window limits it too, although
+    /// The stream's send window. If memory is short, the connection's window limits it too, although
     /// other streams often use that up for just a moment.
     pub(super) fn dependable_window(&self, slot: usize) -> usize {
         let mut window = self.streams.get(slot).map_or(0, |stream| stream.response.send_window);
-        if self.bounds.allowance.pressure > MemoryPressure::Low {
+        if self.bounds.allowance.bytes < SEND_BUFFER_BYTES {
             window = window.min(self.sender.window());
         }
         usize::try_from(window).unwrap_or(0)
@@ -256,46 +255,52 @@ impl Session {
 
     #[inline]
     pub(super) fn update_allowance(&mut self) {
-        self.bounds.allowance = Allowance::current(&self.memory);
-        self.sender.bytes_max = self.bounds.allowance.send_buffer_bytes;
+        self.bounds.allowance = Allowance::of(&self.account);
+        self.sender.bytes_max = self.bounds.allowance.up_to(SEND_BUFFER_BYTES);
     }
 
     /// Whether the connection takes more responses. While it can send, the queued bytes belong to
-    /// streams that the client does not read, and only the memory budget limits those.
+    /// streams that the client does not read, and only the pool limits those.
     #[inline]
     pub(super) fn has_capacity(&self) -> bool {
         !self.is_over_share()
-            && (self.queued_bytes <= self.bounds.allowance.queued_bytes_max
-                || self.sender.can_write_data())
+            && (self.queued_bytes <= self.queued_bytes_max() || self.sender.can_write_data())
     }
 
     #[inline]
+    fn queued_bytes_max(&self) -> usize {
+        self.bounds.allowance.up_to(QUEUED_BYTES_MAX)
+    }
+
+    /// Whether the connection must send what it has queued, or lose it, before it gets more.
+    #[inline]
     pub(super) fn is_over_share(&self) -> bool {
-        self.queued_bytes > self.bounds.allowance.share_bytes
+        self.bounds.allowance.is_pool_full && self.queued_bytes > FLOOR_BYTES
     }
 
     /// Whether a response of unknown size should not be produced now.
     #[inline]
     pub(super) fn is_congested(&mut self) -> bool {
-        let window = self.initial_send_window.min(self.sender.window());
-        if self.queued_bytes == 0 && window >= AMPLE_WINDOW_BYTES {
+        if self.queued_bytes == 0 {
             return false;
         }
         self.update_allowance();
-        // Even one response for each of many connections can exceed the budget.
-        !self.has_capacity() || (window < AMPLE_WINDOW_BYTES && self.memory.is_exhausted())
+        !self.has_capacity()
     }
 
-    /// Bytes of responses that the client has not taken.
-    #[inline]
-    pub(super) fn unsent_bytes(&self) -> usize {
-        self.queued_bytes + self.sender.buffer.len()
+    /// The size of a response that can be sent at once, or queued in spare memory.
+    pub(super) fn room(&mut self, slot: usize) -> usize {
+        self.update_allowance();
+        let window = self.streams.get(slot).map_or(0, |stream| stream.response.send_window);
+        let sendable = usize::try_from(window).unwrap_or(0).min(self.sender.capacity());
+        sendable.max(self.account.spare() / 2)
     }
 
-    /// Bytes of requests that the service has not taken.
+    /// Bytes of responses that the client has not taken, and of requests without a reservation.
     #[inline]
-    pub(super) fn received_bytes(&self) -> usize {
-        self.bodies_bytes + self.incoming.partial_frame_bytes()
+    pub(super) fn buffered_bytes(&self) -> usize {
+        let input_bytes = self.unreserved_bytes() + self.incoming.partial_frame_bytes();
+        self.queued_bytes + self.sender.buffer.len() + input_bytes
     }
 
     /// Ready when the stream can take the next message.
@@ -307,7 +312,7 @@ impl Session {
         self.update_allowance();
         let has_capacity = self.has_capacity();
         let is_over_share = self.is_over_share();
-        let has_long_queue = self.queued_bytes > self.bounds.allowance.queued_bytes_max;
+        let has_long_queue = self.queued_bytes > self.queued_bytes_max();
         let Some(stream) = unanswered_stream(&mut self.streams, slot) else {
             return Poll::Ready(Err(Cancelled));
         };
@@ -335,7 +340,7 @@ impl Session {
     /// Wakes the streams that have waited for the connection's queued bytes to shrink.
     #[inline]
     pub(super) fn wake_if_queue_has_shrunk(&mut self) {
-        let is_short = || self.queued_bytes <= self.bounds.allowance.queued_bytes_max / 2;
+        let is_short = || self.queued_bytes <= self.queued_bytes_max() / 2;
         if self.awaits_share && !self.is_over_share() || self.awaits_short_queue && is_short() {
             (self.awaits_share, self.awaits_short_queue) = (false, false);
             self.streams.iter_mut().for_each(|(_, stream)| stream.wake());
@@ -519,16 +524,15 @@ impl Session {
         stream.request.body.clear();
         stream.request.streamed_body = None;
         // The reservation of a request that the service has stays until the call is dropped.
-        if stream.request.admission != Admission::NotNeeded
-            && !(is_admitted && body_bytes == 0 && stream.call.is_in_service)
-        {
-            stream.request.admission = Admission::NotNeeded;
-            stream.request.upload = None;
+        if body_bytes > 0 || !stream.call.is_in_service || stream.request.arriving_bytes() > 0 {
+            stream.request.reservation = None;
         }
+        stream.request.admission = Admission::NotNeeded;
         stream.wake();
         self.open_streams.remove(&stream.id);
         let is_released = stream.call.released;
         self.count_body(is_admitted, body_bytes, 0);
+        self.count_arriving(slot);
         if is_released {
             self.remove_stream(slot);
         }

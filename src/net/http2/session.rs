@@ -12,27 +12,27 @@
 //! - The number of open streams is at most the advertised one. With streams that were reset, but
 //!   whose calls the service still has, there are at most twice as many.
 //! - Flow control bounds the bytes of incomplete bodies (`uploads.rs`), and the streams themselves
-//!   are charged to the memory budget (`holdings.rs`).
+//!   need a grant (`holdings.rs`).
 //!
 //! Server push, priorities and `CONNECT` are not supported.
 
 #![deny(clippy::indexing_slicing)]
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use http::{HeaderMap, StatusCode};
 use slab::Slab;
+use urd_memory::Account;
 use urd_proto::http2::frame::{
     ErrorCode, FrameHeader as FrameHead, HEAD_BYTES, STREAM_ID_MAX, WHOLE_CONNECTION,
     WINDOW_DEFAULT, WINDOW_MAX, flag, kind, setting,
 };
 use urd_proto::http2::hpack::HeaderFields;
 use urd_rpc::Status;
+use urd_rpc::arrival::SMALL_REQUEST_BYTES;
 use urd_rpc::cors::Origins;
-use urd_rpc::fair::{MemoryBudget, SMALL_UPLOAD_BYTES_MAX};
 
 use super::failure::{Http2Failure, frame_size_error, protocol_error};
 use super::guard::FloodGuard;
@@ -89,14 +89,14 @@ pub(super) struct SessionBounds {
     streams_max: usize,
     pub(super) message_bytes_max: usize,
     pub(super) connection_window_bytes: usize,
-    /// The connection's memory limits. Set before each poll of the connection.
+    /// Set before each poll of the connection.
     pub(super) allowance: Allowance,
 }
 
 #[derive(Debug)]
 pub(super) struct Session {
     pub(super) bounds: SessionBounds,
-    pub(super) memory: Arc<MemoryBudget>,
+    pub(super) account: Account,
     /// The foreign origins that may make gRPC calls.
     pub(super) origins: Origins,
     pub(super) incoming: Incoming,
@@ -123,7 +123,7 @@ pub(super) struct Session {
     pub(super) waiting_to_send: StreamQueue,
     /// Streams that wait for the same before they produce data. They come after `waiting_to_send`.
     pub(super) waiting_to_produce: StreamQueue,
-    /// A stream waits until the connection's unsent bytes are within its share of the budget.
+    /// A stream waits until the connection is no longer [over its share](Session::is_over_share).
     pub(super) awaits_share: bool,
     /// A stream with a small window waits until few bytes are queued.
     pub(super) awaits_short_queue: bool,
@@ -139,10 +139,10 @@ impl Session {
         streams_max: u32,
         message_bytes_max: usize,
         guard: FloodGuard,
-        memory: &Arc<MemoryBudget>,
+        account: &Account,
     ) -> Self {
-        let window_bytes = connection_window_bytes(memory);
-        let list_bytes_max = header_list_bytes(memory);
+        let window_bytes = connection_window_bytes(account.pool());
+        let list_bytes_max = header_list_bytes(account.pool());
         let mut sender = Sender::new();
         let mut settings = Vec::new();
         for (name, value) in [
@@ -162,9 +162,9 @@ impl Session {
                 streams_max: usize::try_from(streams_max).unwrap_or(usize::MAX),
                 message_bytes_max,
                 connection_window_bytes: window_bytes as usize,
-                allowance: Allowance::current(memory),
+                allowance: Allowance::of(account),
             },
-            memory: Arc::clone(memory),
+            account: account.clone(),
             origins: Origins::default(),
             incoming: Incoming::new(list_bytes_max as usize),
             last_stream_id: 0,
@@ -178,7 +178,7 @@ impl Session {
             bodies_bytes: 0,
             sender,
             uploads: Uploads::new(),
-            holdings: Holdings::new(memory),
+            holdings: Holdings::new(account),
             waiting_to_send: StreamQueue::default(),
             waiting_to_produce: StreamQueue::default(),
             awaits_share: false,
@@ -282,7 +282,6 @@ impl Session {
         if chunk.is_empty() && !ends_stream {
             self.guard.count_idle_frame()?;
         }
-        self.record_received(chunk.len());
         Ok(open_slot.and_then(|slot| self.receive_body(slot, chunk, frame_bytes, ends_stream)))
     }
 
@@ -322,7 +321,12 @@ impl Session {
         if request.streamed_body.is_some() {
             stream.wake();
         }
-        stream.idle_ticks = 0;
+        if is_admitted || stream.account.as_ref().is_some_and(Account::has_incomplete_message) {
+            self.uploads.received_bytes = self.uploads.received_bytes.saturating_add(chunk.len());
+            self.count_arriving(slot);
+        } else {
+            stream.idle_ticks = 0;
+        }
         // The count may also shrink here, because a refused request drops its body.
         self.count_body(is_admitted, buffered_before, buffered_bytes);
         if let Err(status) = pushed {
@@ -342,24 +346,24 @@ impl Session {
         if request.missing_content_bytes.is_some_and(|missing| missing > 0) {
             return self.reset(slot, ErrorCode::PROTOCOL_ERROR);
         }
-        if request.streamed_body.is_some() {
+        let (admission, is_streamed) = (request.admission, request.streamed_body.is_some());
+        // A compressed request may be tiny on the wire.
+        let bytes = request.body.len().max(request.body.decompressed_bytes());
+        if admission != Admission::NotNeeded {
+            self.count_arriving(slot);
+        }
+        if is_streamed {
             self.streams.get_mut(slot)?.wake();
             return None;
         }
-        match request.admission {
-            Admission::Admitted(_) => request.complete_upload(),
-            // The request is complete when it is admitted.
-            Admission::Waiting(_) => return None,
-            // A compressed request may be tiny on the wire.
+        let may_start = match admission {
+            Admission::Admitted(_) => true,
+            Admission::Waiting(_) => false,
             Admission::NotNeeded => {
-                let bytes = request.body.decompressed_bytes();
-                if bytes > SMALL_UPLOAD_BYTES_MAX {
-                    self.queue_upload(slot, bytes);
-                    return None;
-                }
+                bytes <= SMALL_REQUEST_BYTES || self.reserve_or_queue(slot, bytes)
             }
-        }
-        Some(SessionEvent::RequestComplete(slot))
+        };
+        may_start.then_some(SessionEvent::RequestComplete(slot))
     }
 
     fn handle_headers(
@@ -461,7 +465,8 @@ impl Session {
         };
         let head_bytes = head.target.retained_bytes(fields);
         let is_lasting = head.target.method().is_some_and(|method| self.counts_as_lasting(method));
-        if !self.charge_stream(head_bytes, is_lasting) {
+        if !self.grant_stream(head_bytes, is_lasting) {
+            self.account.pool().count_refusal();
             self.sender.write_reset(id, ErrorCode::REFUSED_STREAM);
             return None;
         }
@@ -481,7 +486,9 @@ impl Session {
             head_bytes,
             is_lasting,
             renews_leases,
+            account: None,
             idle_ticks: 0,
+            idle_since_byte: 0,
         });
         self.open_streams.insert(id, slot);
         Some(SessionEvent::Opened { slot, timeout, is_complete: ends_stream })

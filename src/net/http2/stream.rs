@@ -6,8 +6,8 @@ use std::task::Context;
 use bytes::Bytes;
 use slab::Slab;
 use urd_base::waker::WakerSlot;
+use urd_memory::{Account, Grant};
 use urd_proto::http2::frame::WINDOW_MAX;
-use urd_rpc::fair::Upload;
 use urd_rpc::{Status, gateway};
 
 use super::head::{Http2RequestHead, RequestTarget};
@@ -61,8 +61,13 @@ pub(super) struct Http2Stream {
     /// Whether it is charged as a [lasting](urd_rpc::Method::is_lasting) call.
     pub(super) is_lasting: bool,
     pub(super) renews_leases: bool,
-    /// Ticks under memory pressure in which the stream has held memory without progress.
-    pub(super) idle_ticks: u8,
+    /// What the service holds for the call. `None` until it has asked.
+    pub(super) account: Option<Account>,
+    /// The sweeps at which the stream has waited for its client, since its last progress.
+    pub(super) idle_ticks: u32,
+    /// The connection's position when that wait began. The client cannot react before it has
+    /// received that much.
+    pub(super) idle_since_byte: u64,
 }
 
 /// Whether the message that is arriving has a reservation, and for how many bytes.
@@ -82,10 +87,12 @@ pub(super) struct IncomingRequest {
     /// change, this gives the receive window.
     pub(super) window_beyond_initial: i64,
     pub(super) admission: Admission,
-    /// Whether the stream is in the connection's queue for small uploads, and in that for large ones.
-    pub(super) is_queued: [bool; 2],
+    /// Whether the stream is in the connection's queue for reservations.
+    pub(super) is_queued: bool,
+    /// The stream's part of `Uploads::arriving_bytes`.
+    pub(super) counted_arriving_bytes: usize,
     /// The reservation lasts until the response begins, or until a streamed message is taken.
-    pub(super) upload: Option<Upload>,
+    pub(super) reservation: Option<Grant>,
     /// Bytes of the body that `content-length` has announced and that have not arrived. `None`
     /// without that header.
     pub(super) missing_content_bytes: Option<u64>,
@@ -122,8 +129,9 @@ impl IncomingRequest {
             body,
             window_beyond_initial: 0,
             admission: Admission::NotNeeded,
-            is_queued: [false; 2],
-            upload: None,
+            is_queued: false,
+            counted_arriving_bytes: 0,
+            reservation: None,
             missing_content_bytes: head.content_length,
             streamed_body,
             ended,
@@ -135,14 +143,12 @@ impl IncomingRequest {
         matches!(self.admission, Admission::Admitted(_))
     }
 
-    /// The size of the reservation, while the service can neither take nor has taken its message.
-    pub(super) fn undelivered_reservation(&self) -> Option<usize> {
-        let Admission::Admitted(bytes) = self.admission else { return None };
-        let is_undelivered = match &self.streamed_body {
-            Some(streamed_body) => !self.ended && streamed_body.len() < bytes,
-            None => self.target.is_some(),
-        };
-        is_undelivered.then_some(bytes)
+    /// The size of the message, while it has a reservation and bytes of it are still to come.
+    pub(super) fn arriving_bytes(&self) -> usize {
+        let Admission::Admitted(bytes) = self.admission else { return 0 };
+        let is_complete =
+            self.ended || self.streamed_body.as_ref().is_some_and(|body| body.len() >= bytes);
+        if is_complete { 0 } else { bytes }
     }
 
     /// Whether a request stream has a whole message that the service has not taken.
@@ -150,13 +156,6 @@ impl IncomingRequest {
         self.streamed_body.as_ref().is_some_and(|body| {
             body.len() > 0 && body.incomplete_frame_bytes(message_bytes_max).is_none()
         })
-    }
-
-    /// Records that a whole request waits only for the server, so that it cannot stall.
-    pub(super) fn complete_upload(&self) {
-        if let Some(upload) = &self.upload {
-            upload.set_complete(true);
-        }
     }
 
     /// The bytes to reserve, if the message that is arriving does not fit into `window_bytes`.
@@ -199,8 +198,6 @@ pub(super) struct ResponseState {
     pub(super) written_front_bytes: usize,
     /// Bytes that the service still has to supply of a message that it sends in parts.
     pub(super) missing_message_bytes: usize,
-    /// The service queues pieces of the body by itself, so they can wait while `pending` is empty.
-    pub(super) has_queue_of_pieces: bool,
     /// Written after the pending data.
     pub(super) queued_end: Option<ResponseEnd>,
     /// The stream is queued in
@@ -246,14 +243,12 @@ impl StreamHandle {
 #[derive(Debug, Default)]
 pub(super) struct CallState {
     pub(super) deadline: Option<deadline::DeadlineKey>,
-    /// Size of the request in bytes. It is charged until the call ends.
+    /// Size of the request in bytes.
     pub(super) request_bytes: usize,
     /// The request was passed to the service.
     pub(super) is_in_service: bool,
     /// The call's response is a stream that has begun, or waits for another call.
     pub(super) is_open_ended: bool,
-    /// The request is so large that it counts against the connection's limit for running calls.
-    pub(super) is_limited: bool,
     pub(super) expired: bool,
     /// The service has dropped the call.
     pub(super) released: bool,

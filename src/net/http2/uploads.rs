@@ -1,35 +1,37 @@
 //! The receive windows of a [`Session`], through which large requests wait for memory.
 //!
-//! A stream's initial window is small. A message that exceeds it asks for an [`Upload`], and gets a
-//! window for all of its bytes once that is admitted.
+//! A stream's initial window is small. A message that exceeds it asks for a
+//! [reservation](urd_rpc::arrival), and gets a window for all of its bytes with that.
 //!
 //! The connection's window always opens again. Holding it back would deadlock, because the client
 //! chooses on which streams to spend it. So the initial windows of many streams can add up, and the
-//! server then lowers the initial window until only tiny requests arrive without a reservation.
+//! server then lowers the initial window until only small requests arrive without a reservation.
 //!
 //! The streams of a connection share one link, so its progress counts for all of them. In return,
-//! the requests that are arriving on one connection may take only a part of their lane.
+//! only a few large requests of a connection may be arriving at a time.
 
 #![deny(clippy::indexing_slicing)]
 
-use std::task::{Context, Poll};
+use std::task::Context;
 
-use slab::Slab;
+use urd_memory::Kind;
 use urd_proto::http2::frame::{ErrorCode, WHOLE_CONNECTION, WINDOW_DEFAULT, flag, kind, setting};
-use urd_rpc::fair::{MemoryPressure, SMALL_UPLOAD_BYTES_MAX, Upload};
+use urd_rpc::arrival::{SMALL_REQUEST_BYTES, poll_reserve, try_reserve};
 
 use super::failure::Http2Failure;
 use super::queue::{End, StreamQueue};
 use super::session::Session;
-use super::stream::{Admission, Http2Stream, StreamHandle};
+use super::stream::{Admission, StreamHandle};
+use crate::options::FLOOR_BYTES;
+use crate::progress::PROGRESS_BYTES;
 
 /// The initial window of a stream, which is HTTP/2's default.
 pub(super) const STREAM_WINDOW_BYTES: usize = WINDOW_DEFAULT as usize;
 /// The lowered initial window. Most reads, lease renewals and small writes fit into it.
-pub(super) const LOWERED_WINDOW_BYTES: usize = 1024;
-/// A connection asks for no further reservation while its undelivered requests have a quarter of the
-/// lane, or are this many.
-const UNDELIVERED_MAX: usize = 64;
+pub(super) const LOWERED_WINDOW_BYTES: usize = SMALL_REQUEST_BYTES;
+/// A connection asks for no further large reservation while its arriving messages have this
+/// fraction of the room for requests.
+const ARRIVING_DIVISOR: usize = 16;
 
 #[derive(Debug)]
 pub(super) struct Uploads {
@@ -37,61 +39,13 @@ pub(super) struct Uploads {
     initial_window_bytes: usize,
     /// The part of `Session::bodies_bytes` that is covered by reservations.
     pub(super) admitted_bytes: usize,
-    /// Small and large messages wait separately, as they do for their admission.
-    lanes: [StreamLane; 2],
-    /// Whether any lane may have a stream.
-    has_waiting: bool,
-    /// Bytes of all bodies that have arrived since the last report of progress.
-    unreported_bytes: usize,
-}
-
-/// Only one stream of a lane asks for admission at a time, so that connections take turns.
-#[derive(Debug, Default)]
-struct StreamLane {
+    /// The sizes of the incomplete messages that have a reservation.
+    arriving_bytes: usize,
+    /// Bytes of such messages that were received since they last counted as progress.
+    pub(super) received_bytes: usize,
     queue: StreamQueue,
+    /// Only one stream asks the pool at a time, so that connections take turns.
     asking: Option<StreamHandle>,
-    /// The oldest and the newest stream ask in turn, so that a crowd of stalled streams does not delay
-    /// a new one for long.
-    takes_newest: bool,
-    /// Includes all streams whose admitted message has not reached the service.
-    admitted: Vec<StreamHandle>,
-}
-
-impl StreamLane {
-    /// Whether the connection has its part of a lane of `lane_bytes`. The requests that take it up
-    /// are then told that another one waits.
-    fn is_full(&mut self, streams: &mut Slab<Http2Stream>, lane_bytes: usize) -> bool {
-        let mut bytes = 0;
-        self.admitted.retain(|handle| {
-            let reserved = undelivered_reservation(*handle, streams);
-            bytes += reserved.unwrap_or(0);
-            reserved.is_some()
-        });
-        let is_full = bytes > lane_bytes / 4 || self.admitted.len() >= UNDELIVERED_MAX;
-        if is_full {
-            for handle in &self.admitted {
-                let stream = streams.get_mut(handle.slot);
-                if let Some(upload) = stream.and_then(|it| it.request.upload.as_mut()) {
-                    upload.set_awaited();
-                }
-            }
-        }
-        is_full
-    }
-}
-
-fn undelivered_reservation(handle: StreamHandle, streams: &Slab<Http2Stream>) -> Option<usize> {
-    streams.get(handle.slot).filter(|it| it.id == handle.id)?.request.undelivered_reservation()
-}
-
-/// Whether the stream has a reservation for which bytes are still to come.
-fn is_arriving(handle: StreamHandle, streams: &Slab<Http2Stream>) -> bool {
-    undelivered_reservation(handle, streams).is_some()
-        && streams.get(handle.slot).is_some_and(|it| !it.request.ended)
-}
-
-fn lane_of(bytes: usize) -> usize {
-    usize::from(bytes > SMALL_UPLOAD_BYTES_MAX)
 }
 
 impl Uploads {
@@ -99,24 +53,29 @@ impl Uploads {
         Self {
             initial_window_bytes: STREAM_WINDOW_BYTES,
             admitted_bytes: 0,
-            lanes: Default::default(),
-            has_waiting: false,
-            unreported_bytes: 0,
+            arriving_bytes: 0,
+            received_bytes: 0,
+            queue: StreamQueue::default(),
+            asking: None,
         }
     }
 
     #[inline]
     pub(super) fn has_waiting(&self) -> bool {
-        self.has_waiting
+        self.asking.is_some() || !self.queue.is_empty()
+    }
+
+    pub(super) fn take_progress(&mut self) -> bool {
+        let has_progress = self.received_bytes >= PROGRESS_BYTES;
+        if has_progress {
+            self.received_bytes = 0;
+        }
+        has_progress
     }
 
     #[cfg(test)]
     pub(super) fn queued(&self) -> usize {
-        self.lanes.iter().map(|lane| lane.queue.len()).sum()
-    }
-
-    fn admitted(&self) -> impl Iterator<Item = StreamHandle> {
-        self.lanes.iter().flat_map(|lane| &lane.admitted).copied()
+        self.queue.len()
     }
 }
 
@@ -130,30 +89,17 @@ impl Session {
         }
     }
 
-    /// Counts received bytes of any body as progress of all requests that are arriving.
+    /// Call it after a reservation has begun or ended, or its message has grown.
+    pub(super) fn count_arriving(&mut self, slot: usize) {
+        let Some(stream) = self.streams.get_mut(slot) else { return };
+        let bytes = stream.request.arriving_bytes();
+        let counted = std::mem::replace(&mut stream.request.counted_arriving_bytes, bytes);
+        self.uploads.arriving_bytes = self.uploads.arriving_bytes + bytes - counted;
+    }
+
+    /// Bytes of requests that are in the connection's buffers.
     #[inline]
-    pub(super) fn record_received(&mut self, bytes: usize) {
-        self.uploads.unreported_bytes += bytes;
-        if self.uploads.unreported_bytes >= Upload::PROGRESS_BYTES {
-            self.report_progress();
-        }
-    }
-
-    #[cold]
-    fn report_progress(&mut self) {
-        self.uploads.unreported_bytes = 0;
-        for handle in self.uploads.admitted() {
-            if is_arriving(handle, &self.streams)
-                && let Some(stream) = self.streams.get_mut(handle.slot)
-                && let Some(upload) = &stream.request.upload
-            {
-                upload.set_complete(false);
-                stream.idle_ticks = 0;
-            }
-        }
-    }
-
-    fn unreserved_bytes(&self) -> usize {
+    pub(super) fn unreserved_bytes(&self) -> usize {
         self.bodies_bytes - self.uploads.admitted_bytes
     }
 
@@ -175,15 +121,15 @@ impl Session {
     /// afterwards.
     #[inline]
     pub(super) fn adjust_initial_window(&mut self) {
-        let pressure = self.bounds.allowance.pressure;
+        let available = self.bounds.allowance.bytes;
         let bytes_max = self.bounds.connection_window_bytes;
         if self.uploads.initial_window_bytes == STREAM_WINDOW_BYTES {
-            if pressure == MemoryPressure::Severe || self.unreserved_bytes() > bytes_max {
+            if available < STREAM_WINDOW_BYTES || self.unreserved_bytes() > bytes_max {
                 self.set_initial_window(LOWERED_WINDOW_BYTES);
             }
-        } else if pressure == MemoryPressure::Low && self.unreserved_bytes() <= bytes_max / 2 {
+        } else if available >= 4 * STREAM_WINDOW_BYTES && self.unreserved_bytes() <= bytes_max / 2 {
             // Streams that still wait would fill the restored window at once.
-            if !self.uploads.has_waiting {
+            if !self.uploads.has_waiting() {
                 self.set_initial_window(STREAM_WINDOW_BYTES);
             }
         }
@@ -216,7 +162,10 @@ impl Session {
             Admission::Waiting(_) => return,
             Admission::NotNeeded => {
                 match request.needed_bytes(initial_bytes, self.bounds.message_bytes_max) {
-                    Some(bytes) => return self.queue_upload(slot, bytes),
+                    Some(bytes) => {
+                        self.reserve_or_queue(slot, bytes);
+                        return self.update_receive_window(slot);
+                    }
                     None => initial_bytes,
                 }
             }
@@ -232,94 +181,106 @@ impl Session {
         }
     }
 
-    pub(super) fn queue_upload(&mut self, slot: usize, bytes: usize) {
-        let Some(stream) = self.streams.get_mut(slot) else { return };
-        stream.request.admission = Admission::Waiting(bytes);
+    /// Returns true if a message of `bytes` bytes has got its reservation at once. One that fits
+    /// into an ordinary window does not wait for the connection's larger ones.
+    pub(super) fn reserve_or_queue(&mut self, slot: usize, bytes: usize) -> bool {
+        let is_next = bytes <= STREAM_WINDOW_BYTES
+            || !self.uploads.has_waiting() && !self.has_enough_arriving();
+        let Some(stream) = self.streams.get_mut(slot) else { return false };
+        let request = &mut stream.request;
+        let reservation = request.reservation.insert(self.account.grant(Kind::Requests));
+        if is_next && try_reserve(reservation, bytes) {
+            self.admit(slot, bytes);
+            return true;
+        }
+        request.admission = Admission::Waiting(bytes);
         // A request stream may still be queued for an earlier message, which arrived without waiting.
-        if let Some(is_queued) = stream.request.is_queued.get_mut(lane_of(bytes))
-            && !std::mem::replace(is_queued, true)
-            && let Some(lane) = self.uploads.lanes.get_mut(lane_of(bytes))
-        {
-            lane.queue.push(End::Back, slot, &self.streams);
+        if !std::mem::replace(&mut request.is_queued, true) {
+            self.uploads.queue.push(End::Back, slot, &self.streams);
         }
-        self.uploads.has_waiting = true;
+        false
     }
 
-    /// Opens the windows of the streams that are admitted now. Returns early with the slot of one
-    /// whose request had already arrived, and is complete with its admission.
+    fn has_enough_arriving(&self) -> bool {
+        self.uploads.arriving_bytes > self.account.pool().room(Kind::Requests) / ARRIVING_DIVISOR
+    }
+
+    fn admit(&mut self, slot: usize, bytes: usize) {
+        let Some(stream) = self.streams.get_mut(slot) else { return };
+        stream.request.admission = Admission::Admitted(bytes);
+        stream.idle_ticks = 0;
+        self.uploads.admitted_bytes += stream.request.buffered_bytes();
+        self.count_arriving(slot);
+    }
+
+    /// Opens the windows of the streams that get their reservations now. Returns early with the slot
+    /// of one whose request had already arrived.
     pub(super) fn poll_uploads(&mut self, context: &Context<'_>) -> Option<usize> {
-        for lane in 0..self.uploads.lanes.len() {
-            while let Some(slot) = self.poll_lane(lane, context) {
-                let request = &mut self.streams.get_mut(slot)?.request;
-                self.uploads.admitted_bytes += request.buffered_bytes();
-                if request.ended && request.streamed_body.is_none() {
-                    request.complete_upload();
-                    return Some(slot);
-                }
-                self.update_receive_window(slot);
-            }
-        }
-        self.uploads.has_waiting = self.uploads.lanes.iter().any(|lane| lane.asking.is_some());
-        None
-    }
-
-    /// Admits the lane's next stream, if its turn has come.
-    fn poll_lane(&mut self, index: usize, context: &Context<'_>) -> Option<usize> {
-        let lane = self.uploads.lanes.get_mut(index)?;
-        let lane_bytes = *self.memory.upload_lane_bytes().get(index)?;
         loop {
-            let slot = match lane.asking.take().filter(|it| it.is_current(&self.streams)) {
+            let slot = match self.uploads.asking.take().filter(|it| it.is_current(&self.streams)) {
                 Some(handle) => handle.slot,
                 None => {
-                    let end = if lane.takes_newest { End::Back } else { End::Front };
-                    let slot = lane.queue.pop(end, &self.streams)?;
-                    lane.takes_newest = !lane.takes_newest;
-                    *self.streams.get_mut(slot)?.request.is_queued.get_mut(index)? = false;
+                    let slot = self.uploads.queue.pop(End::Front, &self.streams)?;
+                    self.streams.get_mut(slot)?.request.is_queued = false;
                     slot
                 }
             };
-            let stream = self.streams.get(slot)?;
-            let handle = StreamHandle { slot, id: stream.id };
-            let bytes = match stream.request.admission {
-                Admission::Waiting(bytes) if lane_of(bytes) == index => bytes,
-                // The stream has ended or got its message meanwhile.
-                _ => continue,
-            };
-            if lane.is_full(&mut self.streams, lane_bytes) {
-                lane.asking = Some(handle);
-                return None;
-            }
+            let has_enough_arriving = self.has_enough_arriving();
             let stream = self.streams.get_mut(slot)?;
-            let upload =
-                stream.request.upload.get_or_insert_with(|| Upload::reserve(&self.memory, bytes));
-            if upload.poll_admitted(context) == Poll::Pending {
-                lane.asking = Some(handle);
+            let request = &mut stream.request;
+            // Skip a stream that has ended, or got its message meanwhile.
+            let Admission::Waiting(bytes) = request.admission else { continue };
+            let reservation = request.reservation.as_mut()?;
+            if has_enough_arriving {
+                reservation.stop_waiting();
+            }
+            if has_enough_arriving || poll_reserve(reservation, context, bytes).is_pending() {
+                self.uploads.asking = Some(StreamHandle { slot, id: stream.id });
                 return None;
             }
-            stream.request.admission = Admission::Admitted(bytes);
-            lane.admitted.push(handle);
-            return Some(slot);
+            let is_complete = request.ended && request.streamed_body.is_none();
+            self.admit(slot, bytes);
+            if is_complete {
+                return Some(slot);
+            }
+            self.update_receive_window(slot);
         }
+    }
+
+    /// Adjusts a complete request's reservation to its real size. That fails only if a compressed
+    /// message has understated it.
+    #[inline]
+    pub(super) fn fit_reservation(&mut self, slot: usize, bytes: usize) -> bool {
+        let Some(stream) = self.streams.get_mut(slot) else { return false };
+        let reservation = &mut stream.request.reservation;
+        bytes <= SMALL_REQUEST_BYTES && reservation.is_none()
+            || try_reserve(
+                reservation.get_or_insert_with(|| self.account.grant(Kind::Requests)),
+                bytes,
+            )
     }
 
     /// Gives up a stream's reservation, or its place in the queue.
     pub(super) fn end_upload(&mut self, slot: usize) {
         let Some(stream) = self.streams.get_mut(slot) else { return };
         let request = &mut stream.request;
+        if request.reservation.take().is_none() {
+            return;
+        }
         if request.is_admitted() {
             self.uploads.admitted_bytes -= request.buffered_bytes();
         }
         request.admission = Admission::NotNeeded;
-        request.upload = None;
+        self.count_arriving(slot);
     }
 
     /// Whether the connection must leave its socket unread, because even the bytes that flow control
-    /// allows are too many. It reads on when one of its requests is admitted, when the service has
-    /// taken enough of them, or when the pressure falls.
+    /// allows are too many. It reads on when one of its requests gets a reservation, when the service
+    /// has taken enough of them, or when others free buffers.
     #[inline]
     pub(super) fn must_pause_for_uploads(&self) -> bool {
-        self.unreserved_bytes() + self.incoming.partial_frame_bytes()
-            > self.bounds.allowance.share_bytes
-            && !self.uploads.admitted().any(|handle| is_arriving(handle, &self.streams))
+        self.bounds.allowance.bytes < FLOOR_BYTES
+            && self.unreserved_bytes() + self.incoming.partial_frame_bytes() > FLOOR_BYTES
+            && self.uploads.arriving_bytes == 0
     }
 }

@@ -263,7 +263,7 @@ fn a_reset_stream_counts_until_the_service_has_dropped_its_call() {
 
 #[test]
 fn a_client_that_stops_reading_is_closed_when_memory_is_short() {
-    let memory = std::sync::Arc::new(urd_rpc::fair::MemoryBudget::new(4 << 20));
+    let memory = urd_memory::Pool::new(8 << 20);
     let options = Options { memory, tick: Duration::from_millis(5), ..Options::default() };
     with_server(options, async |server| {
         // The largest windows, and a client that does not read.
@@ -275,9 +275,8 @@ fn a_client_that_stops_reading_is_closed_when_memory_is_short() {
         for round in 0..100 {
             write(&mut raw, &call(2 * round + 1, TXN, b"1000000")).await;
         }
-        let mut others =
-            urd_rpc::fair::HeldMemory::new(server.connections.options().memory.clone());
-        others.set(1 << 20);
+        let others = urd_memory::Account::new(&server.connections.options().memory, 0);
+        let _others = others.cover(urd_memory::Kind::Buffers, 1 << 20);
         let client = server.client().await;
         for _ in 0..100 {
             assert_eq!(client.call(PUT, b"hello").await.status().0, 0);

@@ -2,21 +2,21 @@
 
 use std::sync::Arc;
 
-use urd_rpc::fair::{HeldMemory, MemoryBudget, Upload};
+use urd_memory::{Account, Grant, Kind, Pool};
 
 use super::hostile::{call, headers, preface, raw_frame};
 use super::*;
 use crate::options::CONNECTION_BYTES;
 
 const MIB: usize = 1 << 20;
-/// Two requests of a megabyte fit into the quarter that is for large uploads.
-const BUDGET: usize = 8 * MIB;
+/// Two requests of a megabyte fit into its room for requests.
+const POOL_BYTES: usize = 14 * MIB;
 const LARGE: usize = 1_000_000;
 const CAMPAIGN: &str = "/v3electionpb.Election/Campaign";
 
 /// No tick passes, so no client counts as stalled.
 fn patient() -> Options {
-    let memory = Arc::new(MemoryBudget::new(4 * BUDGET as u64));
+    let memory = Pool::new(POOL_BYTES as u64);
     Options { memory, tick: Duration::from_secs(3600), ..Options::default() }
 }
 
@@ -25,15 +25,25 @@ fn impatient() -> Options {
 }
 
 impl Server {
-    fn memory(&self) -> &Arc<MemoryBudget> {
+    fn memory(&self) -> &Arc<Pool> {
         &self.connections.options().memory
     }
 
-    /// Uses up most of the budget, as other clients would.
-    fn press(&self) -> HeldMemory {
-        let mut held = HeldMemory::new(Arc::clone(self.memory()));
-        held.set(BUDGET / 4 * 3);
-        held
+    /// Takes all but `left_bytes` of the room for `kind`, as other clients would.
+    fn fill(&self, kind: Kind, left_bytes: usize) -> Vec<Grant> {
+        let pool = self.memory();
+        let has_room = || pool.used(kind) + left_bytes < pool.room(kind);
+        std::iter::from_fn(|| has_room().then(|| Account::new(pool, 0).cover(kind, 2048))).collect()
+    }
+
+    /// Leaves each connection a few kilobytes of buffers.
+    fn press(&self) -> Vec<Grant> {
+        self.fill(Kind::Buffers, 200_000)
+    }
+
+    /// The memory of requests and responses.
+    fn used(&self) -> usize {
+        self.memory().used(Kind::Requests) + self.memory().used(Kind::Buffers)
     }
 
     /// A client that keeps the connection's window open, as gRPC's libraries do.
@@ -46,7 +56,7 @@ impl Server {
         let mut used = 0;
         for _ in 0..count {
             until(|| !self.toy.held.borrow().is_empty()).await;
-            used = used.max(self.memory().used());
+            used = used.max(self.used());
             self.toy.respond_held(b"");
         }
         used
@@ -73,10 +83,10 @@ fn post(path: &str, body_bytes: usize) -> Vec<u8> {
 fn unread_streams_hold_back_no_other_call() {
     for is_pressed in [false, true] {
         with_server(patient(), async |server| {
-            let _pressure = is_pressed.then(|| server.press());
+            let _pressure = is_pressed.then(|| server.fill(Kind::Buffers, 700_000));
             let client = server.grpc_client().await;
             let mut unread = Vec::new();
-            for _ in 0..if is_pressed { 100 } else { 4 } {
+            for _ in 0..if is_pressed { 100 } else { 2 } {
                 let (path, size) =
                     if is_pressed { (RANGE_STREAM, "100") } else { (TXN, "1400000") };
                 unread.push(client.begin(path, size.as_bytes()).await.await.unwrap());
@@ -98,7 +108,7 @@ fn the_capacity_between_messages_is_the_window() {
         stream.send(encoded(&[7; 995]));
         assert_eq!(stream.poll_capacity(context), Poll::Ready(Ok(64_535)));
         stream.send(encoded(&vec![7; LARGE]));
-        assert!(server.memory().used() >= LARGE - 8192, "unsent data is charged at once");
+        assert!(server.used() >= LARGE - 8192, "unsent data is charged at once");
         assert!(
             stream.poll_capacity(context).is_pending() && stream.poll_ready(context).is_pending()
         );
@@ -121,7 +131,7 @@ fn unread_responses_beyond_the_budget_are_reset_and_their_connection_goes_on() {
         let mut unread = Vec::new();
         for _ in 0..12 {
             unread.push(client.begin(TXN, b"1000000").await.await.unwrap());
-            assert!(server.memory().used() < BUDGET);
+            assert!(server.used() < POOL_BYTES / 4 + 2 * LARGE);
         }
         assert_eq!(client.call(PUT, b"hello").await.messages(), [b"hello"]);
         let mut first = unread.remove(0).into_body();
@@ -148,11 +158,11 @@ fn interleaved_large_requests_wait_for_each_other() {
                 clients.push(client);
             }
             if bytes == LARGE {
-                until(|| server.memory().waiting_uploads() > 0).await;
+                until(|| server.memory().waiting(Kind::Requests) > 0).await;
                 assert_eq!(clients[0].call(PUT, b"hello").await.messages(), [b"hello"]);
             }
             let used = server.answer_held(responses.len()).await;
-            assert!(used < BUDGET, "{used}");
+            assert!(used < POOL_BYTES / 4 * 3, "{used}");
             for response in responses {
                 assert_eq!(collect(response).await.unwrap().status().0, 0);
             }
@@ -187,7 +197,7 @@ fn large_requests_over_http1_wait_for_each_other() {
             }));
         }
         let started = || server.connections.statistics().http_requests.get();
-        until(|| server.memory().waiting_uploads() == 4 && started() == 2).await;
+        until(|| server.memory().waiting(Kind::Requests) == 4 && started() == 2).await;
         server.toy.http_released.set(true);
         for upload in uploads {
             assert!(upload.await.ends_with(b"POST /wait 1000000\n"));
@@ -208,7 +218,7 @@ fn large_websocket_messages_wait_for_each_other() {
                 read_all(&mut raw).await
             }));
         }
-        until(|| server.memory().waiting_uploads() == 2).await;
+        until(|| server.memory().waiting(Kind::Requests) == 2).await;
         server.answer_held(3).await;
         for upload in uploads {
             assert_eq!(upload.await, b"\x81\x02{}\x88\x00");
@@ -227,7 +237,7 @@ fn stalled_uploads_make_room_for_others() {
         body.send_data(frame(&vec![7; LARGE]).slice(..100), false).unwrap();
         assert_eq!(client.call(PUT, b"").await.status().0, 0);
 
-        // This request needs the whole lane. It is only its head, which cannot stall before it is
+        // This request needs the room of both. It is only its head, which cannot stall before it is
         // admitted, so the test does not depend on the speed of a transfer.
         let mut next = server.raw().await;
         write(
@@ -264,11 +274,11 @@ fn decoded_headers_and_streams_are_charged() {
                 }
                 greedy.push(raw);
             }
-            let used = server.memory().connections_used();
-            assert!(server.memory().refused() > 0 && used < BUDGET + BUDGET / 8, "{used}");
+            let used = server.memory().used(Kind::Connections);
+            assert!(server.memory().refusals() > 0 && used < POOL_BYTES / 14 * 9, "{used}");
             assert_eq!(server.client().await.call(PUT, b"hello").await.messages(), [b"hello"]);
             drop(greedy);
-            until(|| server.memory().connections_used() <= CONNECTION_BYTES).await;
+            until(|| server.memory().used(Kind::Connections) <= 2 * CONNECTION_BYTES).await;
         });
     }
 }
@@ -289,7 +299,7 @@ fn idle_connections_are_closed_only_when_memory_is_short() {
         until(|| server.connections.current_tick() > tick + 10).await;
         assert_eq!(server.connections.statistics().timeouts.get(), 0);
 
-        let _others = HeldMemory::connection(Arc::clone(server.memory()), BUDGET);
+        let _others = server.fill(Kind::Connections, 0);
         for raw in &mut idle {
             read_all(raw).await;
         }
@@ -306,9 +316,9 @@ fn idle_connections_are_closed_only_when_memory_is_short() {
 #[test]
 fn idle_connections_are_closed_before_streams_are_refused() {
     with_server(Options { idle_time_min: Duration::ZERO, ..impatient() }, async |server| {
-        let _others = HeldMemory::connection(Arc::clone(server.memory()), BUDGET / 6 * 5);
+        let _others = server.fill(Kind::Connections, MIB);
         read_all(&mut server.raw().await).await;
-        assert!(!server.memory().is_short_of_streams());
+        assert_eq!(server.memory().refusals(), 0);
     });
 }
 
@@ -320,7 +330,7 @@ fn leases_go_on_while_a_connection_exceeds_its_share() {
         for _ in 0..3 {
             unread.push(client.begin(TXN, b"1000000").await.await.unwrap());
         }
-        let _pressure = server.press();
+        let _pressure = server.fill(Kind::Buffers, 0);
         let _renewals = client.begin("/etcdserverpb.Lease/LeaseKeepAlive", b"").await.await;
         let mut stream = server.toy.watches.borrow_mut().pop().unwrap();
         let context = &mut Context::from_waker(std::task::Waker::noop());
@@ -345,11 +355,9 @@ fn waiting_campaigns_keep_no_reservation() {
         write(&mut websocket, &super::gateway::padded_message(BYTES)).await;
         until(|| server.toy.held.borrow().len() == 3).await;
 
-        let whole_lane = Upload::reserve(server.memory(), BUDGET / 4);
-        assert_eq!(server.memory().waiting_uploads(), 0);
-        drop(whole_lane);
+        assert_eq!(server.memory().used(Kind::Requests), 0);
 
-        let _pressure = server.press();
+        let _others = server.fill(Kind::Lasting, MIB);
         let refused = client.call(CAMPAIGN, &vec![7; BYTES]).await;
         assert_eq!(refused.status(), (8, "etcdserver: too many requests"));
     });
@@ -358,9 +366,7 @@ fn waiting_campaigns_keep_no_reservation() {
 #[test]
 fn a_request_that_was_sent_ahead_of_the_settings_passes_an_exhausted_budget() {
     with_server(patient(), async |server| {
-        let memory = || Arc::clone(server.memory());
-        let _others: Vec<_> = (0..500).map(|_| HeldMemory::connection(memory(), 0)).collect();
-        let _pressure = [server.press(), server.press()];
+        let _pressure = server.fill(Kind::Buffers, 0);
         let mut raw = server.raw().await;
         write(&mut raw, &[preface(), call(1, RANGE, &[7; 16_000])].concat()).await;
         server.answer_held(1).await;
@@ -391,7 +397,7 @@ fn renewals_that_cannot_be_answered_stay_in_their_stream() {
 fn a_pause_of_the_server_does_not_make_a_new_connection_idle() {
     let tick = Duration::from_millis(5);
     with_server(Options { idle_time_min: 100 * tick, tick, ..patient() }, async |server| {
-        let _others = HeldMemory::connection(Arc::clone(server.memory()), BUDGET / 6 * 5);
+        let _others = server.fill(Kind::Connections, MIB);
         let mut raw = server.raw().await;
         until(|| server.connections.count() == 1).await;
         let before = server.connections.current_tick();
@@ -426,20 +432,24 @@ fn a_connection_with_too_many_lasting_calls_can_still_make_short_ones() {
                 lasting.push(client.begin(path, b"").await);
             }
             until(|| server.calls_open() == 100).await;
-            let other = |_| HeldMemory::connection(Arc::clone(server.memory()), BUDGET / 100);
-            let _others: Vec<_> = (0..90).map(other).collect();
+            let _others = server.fill(Kind::Lasting, 100_000);
+            // These use up the chunk that the connection has.
+            for _ in 0..20 {
+                lasting.push(client.begin(path, b"").await);
+            }
             let refused = client.begin(path, b"").await.await.unwrap_err();
+            let calls_open = server.calls_open();
             assert_eq!(refused.reason(), Some(h2::Reason::REFUSED_STREAM));
             assert_eq!(client.call(PUT, b"resign").await.messages(), [b"resign"]);
             let _renewals = client.begin("/etcdserverpb.Lease/LeaseKeepAlive", b"").await;
-            until(|| server.calls_open() == 101).await;
+            until(|| server.calls_open() == calls_open + 1).await;
         });
     }
 }
 
 #[test]
 fn a_closed_connection_holds_no_responses_although_its_calls_go_on() {
-    let memory = Arc::new(MemoryBudget::new(16 * BUDGET as u64));
+    let memory = Pool::new(4 * POOL_BYTES as u64);
     with_server(Options { memory, ..patient() }, async |server| {
         let stream = super::ClientIo(server.raw().await);
         let (send, connection) = h2::client::handshake(stream).await.unwrap();
@@ -447,26 +457,27 @@ fn a_closed_connection_holds_no_responses_although_its_calls_go_on() {
         let client = super::Client { send, ended: Default::default() };
         let held = client.begin(RANGE, b"").await;
         let unread = client.begin(TXN, b"5000000").await.await.unwrap();
-        until(|| server.memory().used() > 4_000_000).await;
+        until(|| server.used() > 4_000_000).await;
         connection.cancel().await;
-        until(|| server.memory().used() == 0).await;
+        until(|| server.used() == 0).await;
         drop((held, unread));
     });
 }
 
 #[test]
 fn a_complete_request_behind_unread_responses_makes_room_for_others() {
-    let memory = Arc::new(MemoryBudget::new(16 * BUDGET as u64));
+    let memory = Pool::new(4 * POOL_BYTES as u64);
     with_server(Options { memory, ..impatient() }, async |server| {
         let client = server.client_with(&h2::client::Builder::new()).await;
         let _unread = client.begin(TXN, b"5000000").await.await.unwrap();
-        let used = server.memory().used();
+        let used = server.used();
         let held_back = client.begin(PUT, &vec![7; 100_000]).await;
-        until(|| server.memory().used() > used + 90_000).await;
+        until(|| server.used() > used + 90_000).await;
         // The server reads in order, so it has the whole request once it has this one.
         let _later = client.begin(STREAM, b"").await.await.unwrap();
-        let whole_lane = Upload::reserve(server.memory(), BUDGET);
-        std::future::poll_fn(|context| whole_lane.poll_admitted(context)).await.unwrap();
+        let _others = server.fill(Kind::Requests, 100_000);
+        let mut waiting = Account::new(server.memory(), 0).grant(Kind::Requests);
+        std::future::poll_fn(|context| waiting.poll_resize(context, 50_000)).await.unwrap();
         assert_eq!(collect(held_back).await.unwrap().status().0, 8);
     });
 }

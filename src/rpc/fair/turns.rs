@@ -2,11 +2,11 @@
 
 use std::cell::RefCell;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use tokio::sync::oneshot;
 use urd_base::signal::Signal;
 
-use super::memory::MemoryBudget;
 use super::rounds::{Rounds, Share};
 
 /// Bytes that a task may encode in one turn, if no other task waits for one.
@@ -24,7 +24,8 @@ pub struct Credit {
 /// step of its work.
 #[derive(Default)]
 pub struct Turns {
-    memory: Arc<MemoryBudget>,
+    /// The queued reads of all shards.
+    waiting_count: Arc<AtomicUsize>,
     /// For each queued read, the channel that grants its turn.
     waiting_reads: RefCell<Rounds<oneshot::Sender<()>>>,
     /// Wakes the task that grants turns to large reads. It sleeps while none is queued.
@@ -32,20 +33,14 @@ pub struct Turns {
 }
 
 impl Turns {
-    pub fn new(memory: Arc<MemoryBudget>) -> Self {
-        Self { memory, waiting_reads: RefCell::default(), read_queued: Signal::default() }
-    }
-
-    /// The memory budget. No large read gets a turn while the budget is exhausted.
-    pub fn memory(&self) -> &Arc<MemoryBudget> {
-        &self.memory
+    pub fn new(waiting_count: Arc<AtomicUsize>) -> Self {
+        Self { waiting_count, ..Self::default() }
     }
 
     /// Waits until this task may do the next step of its large read.
     pub async fn wait_for_turn(&self, share: &Share) {
         let (grant, granted) = oneshot::channel();
-        // The memory budget keeps the count of waiting reads for all shards.
-        self.memory.add_waiting_read();
+        self.waiting_count.fetch_add(1, Relaxed);
         self.waiting_reads.borrow_mut().push(share, grant);
         self.read_queued.set();
         // This fails only when the shard ends.
@@ -56,7 +51,7 @@ impl Turns {
     /// `bytes`, or less if other tasks wait. If none waits, one turn covers several parts, because
     /// queuing for a turn costs as much as encoding 100 KB.
     pub async fn next_part(&self, share: &Share, credit: &mut Credit, bytes: usize) -> usize {
-        let is_contended = || !self.waiting_reads.borrow().is_empty() || self.memory.is_exhausted();
+        let is_contended = || !self.waiting_reads.borrow().is_empty();
         if credit.bytes_left < bytes || is_contended() {
             self.wait_for_turn(share).await;
             credit.bytes_left = TURN_BYTES;
@@ -69,19 +64,17 @@ impl Turns {
         bytes
     }
 
-    /// Gives a turn to the next waiting large read. False if none waits, or if the memory budget is
-    /// exhausted.
+    /// Gives a turn to the next waiting large read. False if none waits.
     pub fn grant(&self) -> bool {
-        while !self.memory.is_exhausted() {
+        loop {
             let next = self.waiting_reads.borrow_mut().pop();
             let Some(grant) = next else { return false };
-            self.memory.remove_waiting_read();
+            self.waiting_count.fetch_sub(1, Relaxed);
             // A read whose task has ended does not use up the turn.
             if grant.send(()).is_ok() {
                 return true;
             }
         }
-        false
     }
 
     /// Waits until a large read is queued for a turn. Only one task may call this, since only one
@@ -98,7 +91,6 @@ mod tests {
     use std::pin::pin;
     use std::task::{Context, Poll, Waker};
 
-    use super::super::memory::HeldMemory;
     use super::*;
 
     const fn share(connection: u64) -> Share {
@@ -123,7 +115,7 @@ mod tests {
         let mut other = pin!(turns.wait_for_turn(&second));
         assert!(other.as_mut().poll(context).is_pending());
         assert!(wanted.as_mut().poll(context).is_ready());
-        assert_eq!(turns.memory.waiting(), 3);
+        assert_eq!(turns.waiting_count.load(Relaxed), 3);
         // The first in the queue has ended, which costs no turn.
         assert!(turns.grant());
         assert!(other.as_mut().poll(context).is_ready());
@@ -131,7 +123,7 @@ mod tests {
         assert!(turns.grant());
         assert!(waits.as_mut().poll(context).is_ready());
         assert!(!turns.grant());
-        assert_eq!(turns.memory.waiting(), 0);
+        assert_eq!(turns.waiting_count.load(Relaxed), 0);
     }
 
     #[test]
@@ -164,20 +156,5 @@ mod tests {
         assert!(
             turns.grant() && waits_too.as_mut().poll(context) == Poll::Ready(CONTENDED_TURN_BYTES)
         );
-    }
-
-    #[test]
-    fn turns_wait_for_memory() {
-        let memory = Arc::new(MemoryBudget::new(4 << 20));
-        let turns = Turns::new(Arc::clone(&memory));
-        let context = &mut Context::from_waker(Waker::noop());
-        let mut held = HeldMemory::new(Arc::clone(&memory));
-        held.set(1 << 20);
-        let share = share(1);
-        let mut waits = pin!(turns.wait_for_turn(&share));
-        assert!(waits.as_mut().poll(context).is_pending());
-        assert!(!turns.grant());
-        held.set(0);
-        assert!(turns.grant() && waits.as_mut().poll(context).is_ready());
     }
 }

@@ -1,10 +1,8 @@
 //! The connection on which a request has arrived, and its limits.
 
 use std::rc::Rc;
-use std::sync::Arc;
 
 use crate::call::ClientInfo;
-use crate::fair::MemoryBudget;
 
 /// Space for names, numbers and braces in a JSON request, beyond the size of its message.
 const JSON_OVERHEAD_BYTES: usize = 64 * 1024;
@@ -13,22 +11,14 @@ pub struct GatewayConnection {
     pub client: Rc<ClientInfo>,
     /// The size limit of a request message, after its conversion from JSON to protobuf.
     pub message_bytes_max: usize,
-    /// The memory budget to which responses are charged until the client's connection has taken
-    /// them.
-    pub memory: Arc<MemoryBudget>,
     pub backlog: Rc<dyn ConnectionBacklog>,
 }
 
 impl GatewayConnection {
-    /// A connection with one request at a time and unlimited memory, for tests.
+    /// A connection with one request at a time, for tests.
     #[must_use]
     pub fn unlimited(client: Rc<ClientInfo>, message_bytes_max: usize) -> Self {
-        Self {
-            client,
-            message_bytes_max,
-            memory: Arc::default(),
-            backlog: Rc::new(SingleRequestBacklog),
-        }
+        Self { client, message_bytes_max, backlog: Rc::new(SingleRequestBacklog) }
     }
 }
 

@@ -6,20 +6,20 @@
 //! cancels the call.
 //!
 //! A small message is converted at once, and is one piece of the response. A large one stays
-//! protobuf in the queue, and is converted as the client reads. So it is never in memory as JSON,
-//! and the calls that share its bytes keep sharing them. Some clients need each message of a stream
+//! protobuf in the queue, and is converted as the client reads. So it is never in memory as JSON.
+//! Some clients need each message of a stream
 //! in one HTTP chunk, so a large one is converted twice: first only to learn its length.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::rc::Rc;
-use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use bytes::{Bytes, BytesMut};
 use http::{Response, StatusCode};
 use urd_base::waker::WakerSlot;
+use urd_memory::{Account, Grant, Kind};
 
 use super::connection::{ConnectionBacklog, GatewayConnection};
 use super::errors;
@@ -29,7 +29,6 @@ use super::requests::JsonRequests;
 use super::routes::GatewayRoute;
 use crate::body::{Body, BodyPieces};
 use crate::encoded::Encoded;
-use crate::fair::{HeldMemory, MemoryBudget, MemoryPressure, charge_until_dropped};
 use crate::method::Streaming;
 use crate::reply::{CallEvent, Cancelled, Proven, Reply, ReplyStream, Respond};
 use crate::responses::{JSON, with_type};
@@ -38,19 +37,18 @@ use crate::status::{Code, DROPPED, Status};
 /// Bytes that may be queued for a client before the service has to wait. Also the most protobuf
 /// bytes in one converted part.
 const QUEUED_BYTES_MAX: usize = 64 * 1024;
-/// Replaces that limit under memory pressure.
-const SCARCE_QUEUED_BYTES_MAX: usize = 4 * 1024;
-/// The largest message that is converted to JSON in one step; less under memory pressure.
-/// Larger ones are converted in parts, and their fields may then be in another order than etcd's.
+/// The least to which that limit falls if memory is short.
+const QUEUED_BYTES_MIN: usize = 4 * 1024;
+/// The largest message that is converted to JSON in one step, if there is memory to spare. Larger
+/// ones are converted in parts, and their fields may then be in another order than etcd's.
 const WHOLE_BYTES_MAX: usize = 1 << 20;
-/// A large response is converted to JSON in parts, not in one step, if it exceeds the memory budget
-/// divided by this number.
-const WHOLE_BUDGET_DIVISOR: usize = 32;
+/// A message and its JSON take about this many times its size.
+const CONVERSION_FACTOR: usize = 3;
 
 /// The state of one call of the gateway, shared by the service's reply and the HTTP response.
 pub(super) struct Exchange {
     route: &'static GatewayRoute,
-    memory: Arc<MemoryBudget>,
+    account: Account,
     state: RefCell<State>,
 }
 
@@ -69,9 +67,9 @@ enum QueuedItem {
 struct State {
     queue: VecDeque<QueuedItem>,
     queued_bytes: usize,
-    /// The short items of the queue. Long ones are charged where they are allocated, because
-    /// several calls may share them.
-    memory_charge: HeldMemory,
+    /// Covers the queue. The first part of a message keeps its whole buffer, so the grant shrinks
+    /// only when the queue is empty.
+    grant: Grant,
     /// The rest of the JSON of the large message that the client is reading, or 0 if unknown.
     announced_bytes: usize,
     /// Converts the large message that the client is reading to JSON, part by part.
@@ -87,7 +85,7 @@ struct State {
 impl State {
     fn set_queued_bytes(&mut self, bytes: usize) {
         self.queued_bytes = bytes;
-        self.memory_charge.set(bytes.min(2 * QUEUED_BYTES_MAX));
+        self.grant.cover(if bytes == 0 { 0 } else { bytes.max(self.grant.bytes()) });
     }
 }
 
@@ -99,11 +97,11 @@ impl Exchange {
         requests: Option<JsonRequests>,
         connection: &GatewayConnection,
     ) -> (GatewayReply, ClientEnd) {
-        let memory = Arc::clone(&connection.memory);
+        let account = connection.client.account.clone();
         let state = RefCell::new(State {
             queue: VecDeque::new(),
             queued_bytes: 0,
-            memory_charge: HeldMemory::new(Arc::clone(&memory)),
+            grant: account.grant(Kind::Buffers),
             announced_bytes: 0,
             large_message_writer: None,
             end_status: None,
@@ -111,7 +109,7 @@ impl Exchange {
             client_waker: WakerSlot::default(),
             service_waker: WakerSlot::default(),
         });
-        let exchange = Rc::new(Self { route, memory, state });
+        let exchange = Rc::new(Self { route, account, state });
         let reply = GatewayReply {
             exchange: Rc::clone(&exchange),
             requests,
@@ -124,18 +122,22 @@ impl Exchange {
     }
 
     /// Whether a response message of this size is converted to JSON at once, and not part by part.
-    /// Always so if it fits the call's queue of unsent responses. A larger one must take a small
-    /// share of the memory budget, without memory pressure.
     fn is_small(&self, bytes: usize) -> bool {
-        let bytes_max = WHOLE_BYTES_MAX.min(self.memory.budget() / WHOLE_BUDGET_DIVISOR);
-        let bytes_min = if self.is_stream() { self.queued_bytes_max() } else { QUEUED_BYTES_MAX };
-        bytes <= bytes_min || (bytes <= bytes_max && self.memory.pressure() == MemoryPressure::Low)
+        bytes <= QUEUED_BYTES_MIN
+            || bytes <= WHOLE_BYTES_MAX && CONVERSION_FACTOR * bytes <= self.account.spare()
     }
 
     fn queued_bytes_max(&self) -> usize {
-        match self.memory.pressure() {
-            MemoryPressure::Low => QUEUED_BYTES_MAX,
-            MemoryPressure::High | MemoryPressure::Severe => SCARCE_QUEUED_BYTES_MAX,
+        let affordable = self.account.available(Kind::Buffers) / CONVERSION_FACTOR;
+        affordable.clamp(QUEUED_BYTES_MIN, QUEUED_BYTES_MAX)
+    }
+
+    /// The connection keeps a piece of a streamed body until the client has taken it.
+    fn cover_piece(&self, json: Bytes) -> Bytes {
+        if json.len() <= QUEUED_BYTES_MIN {
+            json
+        } else {
+            self.account.cover(Kind::Buffers, json.len()).attach(json)
         }
     }
 
@@ -157,7 +159,7 @@ impl Exchange {
             self.new_json_writer(message.len()).write(&message, &mut json)?;
         }
         json.extend_from_slice(json_suffix);
-        Ok(charge_until_dropped(&self.memory, json.into()))
+        Ok(json.into())
     }
 
     fn new_json_writer(&self, message_bytes: usize) -> JsonWriter {
@@ -183,7 +185,7 @@ impl Exchange {
             "invariant: a message has its announced length"
         );
         state.announced_bytes = state.announced_bytes.saturating_sub(json.len());
-        Ok(charge_until_dropped(&self.memory, json.into()))
+        Ok(json.into())
     }
 
     fn is_stream(&self) -> bool {
@@ -214,7 +216,7 @@ pub(super) struct GatewayReply {
 struct SmallMessage {
     bytes: BytesMut,
     message_bytes: usize,
-    _memory_charge: HeldMemory,
+    _grant: Grant,
 }
 
 impl GatewayReply {
@@ -224,7 +226,7 @@ impl GatewayReply {
         }
         self.begin_large_message(message.len());
         self.preview_part(&message);
-        self.send_part(charge_until_dropped(&self.exchange.memory, message));
+        self.send_part(message);
     }
 
     fn begin_large_message(&mut self, message_bytes: usize) {
@@ -313,8 +315,16 @@ impl Reply for GatewayReply {
         self.backlog.congested()
     }
 
+    fn room(&self) -> usize {
+        self.exchange.account.spare() / CONVERSION_FACTOR
+    }
+
     fn connection(&self) -> u64 {
         self.connection
+    }
+
+    fn account(&self) -> Account {
+        self.exchange.account.clone()
     }
 }
 
@@ -360,12 +370,10 @@ impl ReplyStream for GatewayReply {
         }
         // Collect the parts of a small message, to convert it to JSON at once. A large one is
         // converted part by part.
-        let mut memory_charge = HeldMemory::new(Arc::clone(&self.exchange.memory));
-        memory_charge.set(message_bytes);
         self.collected_response = Some(SmallMessage {
             bytes: BytesMut::with_capacity(message_bytes),
             message_bytes,
-            _memory_charge: memory_charge,
+            _grant: self.exchange.account.cover(Kind::Buffers, message_bytes),
         });
     }
 
@@ -472,7 +480,7 @@ impl ClientEnd {
         match first_piece {
             Ok(first_piece) if is_stream || is_large_message => {
                 let pieces = ResponsePieces {
-                    first_piece: Some(first_piece),
+                    first_piece: Some(self.exchange.cover_piece(first_piece)),
                     client_end: Some(self),
                     is_cut_off: false,
                 };
@@ -516,7 +524,7 @@ impl BodyPieces for ResponsePieces {
         }
         let Some(client_end) = &self.client_end else { return Poll::Ready(None) };
         match std::task::ready!(client_end.poll_next(context)) {
-            Ok(piece) => Poll::Ready(Some(piece)),
+            Ok(piece) => Poll::Ready(Some(client_end.exchange.cover_piece(piece))),
             // The call has ended, with `Code::Ok` if it has succeeded.
             Err(status) => {
                 // An error cannot be sent inside a JSON text. So the connection, which reads this

@@ -10,8 +10,8 @@ use bytes::{Buf, Bytes, BytesMut};
 use super::connection::{GatewayConnection, body_bytes_max};
 use super::json::read_request;
 use crate::Method;
+use crate::arrival::Arrival;
 use crate::body::{Body, BodyPieces};
-use crate::fair::Arrival;
 use crate::status::{Status, too_large};
 
 /// Splits an HTTP body into the JSON objects of a request stream.
@@ -20,7 +20,7 @@ pub(super) struct JsonRequests {
     /// The rest of the HTTP request's body. `None` once it has ended.
     body: Option<Body>,
     unread: BytesMut,
-    /// Counts the bytes of `unread` in the memory budget.
+    /// The memory of `unread`.
     arrival: Arrival,
     scanner: Scanner,
     message_bytes_max: usize,
@@ -33,7 +33,7 @@ impl JsonRequests {
             body: Some(body),
             unread: BytesMut::new(),
             scanner: Scanner::default(),
-            arrival: Arrival::new(&connection.memory),
+            arrival: Arrival::new(&connection.client.account),
             message_bytes_max: connection.message_bytes_max,
         }
     }
@@ -57,7 +57,7 @@ impl JsonRequests {
     }
 
     /// The next JSON object of the request body. `None` at the body's end. An error if an
-    /// incomplete object exceeds the size limit, or stalls.
+    /// incomplete object exceeds the size limit.
     fn poll_object(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<BytesMut, Status>>> {
         loop {
             if let Some(object) = self.scanner.next(&mut self.unread) {
@@ -76,10 +76,7 @@ impl JsonRequests {
                 return Poll::Ready(Some(Err(too_large(self.unread.len(), bytes_max))));
             }
             let Some(body) = &mut self.body else { return Poll::Ready(None) };
-            if let Err(stalled) = ready!(self.arrival.poll_room(context, 0, bytes_max)) {
-                self.arrival.count_refused();
-                return Poll::Ready(Some(Err(stalled.into())));
-            }
+            ready!(self.arrival.poll_room(context, 0, bytes_max));
             match ready!(body.poll_piece(context)) {
                 Some(piece) => self.unread.extend_from_slice(&piece),
                 None => {

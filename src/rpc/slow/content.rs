@@ -37,6 +37,7 @@ fn truncate_for_log(mut text: String) -> String {
         // The text is ASCII, so truncating cannot split a character.
         text.truncate(TEXT_BYTES_MAX);
         text.push_str("...");
+        text.shrink_to_fit();
     }
     text
 }

@@ -327,7 +327,7 @@ impl LogExecutor {
         } else {
             limits::HEALTH_INTERVAL
         };
-        let heap_bytes = limits::checkpoint_heap_bytes(self.shared.memory.limit());
+        let heap_bytes = limits::checkpoint_heap_bytes(self.shared.memory_plan.store_changes);
         MemberSettings {
             member: self.shared.identity.member,
             shards: self.shared.shards.cpus.len(),

@@ -166,7 +166,7 @@ fn a_certificate_has_a_public_key() {
 
 #[test]
 fn limits_the_memory_of_verified_tokens() {
-    let mut verified = Verified::new(128 * 10_000);
+    let mut verified = Verified::new(10_000);
     let claims = |until| Claims { user: "a".into(), revision: 1, expires_at: until };
     verified.insert(b"short", claims(5), 0);
     assert!(verified.get(b"short", 4).is_some() && verified.get(b"short", 5).is_none());

@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use urd_base::error::Unavailable;
 use urd_base::ids::Revision;
+use urd_memory::{Grant, Kind};
 use urd_proto::etcdserverpb::{RangeRequest, RangeResponse};
 use urd_rpc::encoded::Encoded;
 use urd_rpc::method::Method;
 use urd_rpc::status::{Code, Status};
 use urd_store::migration::Phase;
 
-use crate::memory::Charge;
 use crate::migration::source::SourceClient;
 use crate::node::{StateAccess, Tasks, with_timeout};
 
@@ -78,8 +78,8 @@ pub(super) fn precondition_error(reason: &str) -> Status {
 }
 
 /// Counts the memory that the client of etcd holds for one call, besides the call's message.
-pub(super) fn charge_call_to_etcd(node: &impl Tasks) -> Charge {
-    node.state().memory.charge(4096)
+pub(super) fn charge_call_to_etcd(node: &impl Tasks) -> Grant {
+    node.state().account.cover(Kind::Work, 4096)
 }
 
 /// A response of etcd, for this member's client.

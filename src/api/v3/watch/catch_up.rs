@@ -135,7 +135,7 @@ impl WatchHub {
         let hub_stream = &self.streams[stream];
         hub_stream.lagging_in_turn().map_while(move |id| {
             let watcher = &hub_stream.watchers[&id];
-            let spans_max = hub_stream.room_for_spans(self.sizes());
+            let spans_max = hub_stream.room_for_spans(self.sizes(stream));
             let selection = self.groups.selection(watcher.group).clone();
             let revisions = watcher.next_revision..self.next_revision;
             (spans_max > 0).then_some((id, Search { selection, revisions, spans_max }))
@@ -178,7 +178,7 @@ impl WatchHub {
 
     /// Encodes the events of the next responses in the outbox, if it has only their places.
     fn load(&mut self, stream: usize, view: &View, capacity: usize) -> Checked<usize> {
-        let read_ahead_bytes = self.sizes().read_ahead_bytes;
+        let read_ahead_bytes = self.sizes(stream).read_ahead_bytes;
         let wanted_bytes = capacity.clamp(read_ahead_bytes, LOAD_BYTES_MAX);
         let response_bytes_max =
             (wanted_bytes + read_ahead_bytes).min(self.whole_response_bytes_max());
@@ -197,7 +197,7 @@ impl WatchHub {
             let (revision, rest) = batch.content.split_after(span_count.max(1));
             batch.content = match span_count {
                 0 => Content::Large(first_span),
-                _ => Content::Encoded(events.share(revision, &self.ledger)),
+                _ => Content::Encoded(events.share(revision, self.streams[stream].account())),
             };
             let rest = rest.map(|rest| Batch::new(batch.watch_ids.clone(), rest));
             self.streams[stream].outbox.put_back(rest);

@@ -82,11 +82,11 @@ impl WatchHub {
         }
         let limits = ScanLimits {
             work_bytes: SCAN_BYTES,
-            event_bytes: self.sizes().scan_event_bytes,
+            event_bytes: self.shared_sizes().scan_event_bytes,
             response_bytes: self.whole_response_bytes_max(),
         };
         let revisions = self.next_revision..view.revision().next();
-        let scan = Scan::begin(&mut self.groups, view, revisions, limits, &self.ledger)?;
+        let scan = Scan::begin(&mut self.groups, view, revisions, limits, &self.account)?;
         self.next_revision = scan.revisions.end;
         self.scan = Some(scan);
         Ok(())
@@ -141,7 +141,7 @@ impl WatchHub {
         if recipients.len() > 1 {
             matches.sort_by_key(|(found, _)| found.span.revision());
         }
-        let sizes = self.sizes();
+        let sizes = self.sizes(stream_id);
         for &(found, position) in &matches {
             let revision = found.span.revision();
             let stream = &mut self.streams[stream_id];

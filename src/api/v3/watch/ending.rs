@@ -50,7 +50,7 @@ impl WatchHub {
         }
         let response = self.cancellation(id, newest_revision);
         self.streams[stream].outbox.push(&response);
-        self.charge_watchers();
+        self.cover_shared_state();
     }
 
     pub(super) fn drop_abandoned_events(&mut self, stream: usize) {
@@ -160,7 +160,7 @@ impl WatchHub {
     }
 
     fn finish_ending(&mut self, stream: usize, dropped: &Dropped) {
-        self.charge_watchers();
+        self.cover_shared_state();
         // The stream's other watchers still wait for the answer.
         if dropped.has_progress_response {
             self.request_progress(stream);

@@ -5,14 +5,13 @@ use std::rc::Rc;
 use bytes::{Bytes, BytesMut};
 use prost::Message;
 use urd_base::ids::Revision;
+use urd_memory::{Account, Grant, Kind};
 use urd_proto::etcdserverpb::WatchResponse;
 use urd_rpc::encoded::Encoded;
-use urd_rpc::fair::{CHARGED_BYTES_MIN, charge_until_dropped};
 use urd_store::watch::{EventField, WatchedChange};
 use urd_store::{Checked, View};
 
 use super::range::EventOptions;
-use crate::memory::Ledger;
 
 /// Encoded events of at least this size are shared between responses. Shorter ones are copied into
 /// each, which is faster.
@@ -62,31 +61,25 @@ impl EventBuffer {
     }
 
     /// `revision` goes into the header of the responses.
-    pub(super) fn share(self, revision: Revision, ledger: &Ledger) -> Rc<SharedEvents> {
+    pub(super) fn share(self, revision: Revision, account: &Account) -> Rc<SharedEvents> {
         let Self { bytes, count } = self;
-        // Long events can outlive this value in a connection's buffers, so they carry their charge.
-        let own_bytes = if bytes.len() >= CHARGED_BYTES_MIN { bytes.len() } else { 0 };
-        let charged_bytes = size_of::<SharedEvents>() + bytes.capacity() - own_bytes;
-        ledger.add(charged_bytes);
-        let bytes = charge_until_dropped(ledger.memory(), bytes.freeze());
-        Rc::new(SharedEvents { bytes, count, revision, charged_bytes, ledger: ledger.clone() })
+        let grant = account.cover(Kind::Buffers, size_of::<SharedEvents>() + bytes.capacity());
+        // Long events can outlive this value in a connection's buffers, so they carry their grant.
+        let (bytes, _grant) = match bytes.len() {
+            SHARED_BYTES_MIN.. => (grant.attach(bytes), None),
+            _ => (bytes.freeze(), Some(grant)),
+        };
+        Rc::new(SharedEvents { bytes, count, revision, _grant })
     }
 }
 
-/// The events of one `WatchResponse`, which are charged once, however many watchers get them.
+/// The events of one `WatchResponse`, which have one grant, however many watchers get them.
 #[derive(Debug)]
 pub(super) struct SharedEvents {
     pub(super) bytes: Bytes,
     pub(super) count: usize,
     pub(super) revision: Revision,
-    charged_bytes: usize,
-    ledger: Ledger,
-}
-
-impl Drop for SharedEvents {
-    fn drop(&mut self) {
-        self.ledger.subtract(self.charged_bytes);
-    }
+    _grant: Option<Grant>,
 }
 
 /// An encoded `WatchResponse`, in two parts, so that responses to several watchers can share long

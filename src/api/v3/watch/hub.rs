@@ -10,16 +10,15 @@
 //! `large` sends a larger revision in parts.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 use std::task::Waker;
 
 use bytes::Bytes;
 use slab::Slab;
 use urd_base::error::Rejected;
 use urd_base::ids::Revision;
+use urd_memory::{Account, Grant, Kind};
 use urd_proto::etcdserverpb::{ResponseHeader, WatchCreateRequest, WatchResponse};
 use urd_rpc::encoded::Frames;
-use urd_rpc::fair::{HeldMemory, MemoryBudget, WatcherMemory};
 use urd_rpc::status::Status;
 use urd_store::View;
 
@@ -36,7 +35,6 @@ use super::sizes::WatchSizes;
 pub use super::stream::WatchOwner;
 use super::stream::{HubStream, ProgressNotification, Watcher, WatcherState};
 use super::sweep::Sweep;
-use crate::memory::Ledger;
 
 /// Watchers that one step of `send_periodic_progress` checks for progress notifications. The shard
 /// does other work between steps.
@@ -45,10 +43,6 @@ const INTERVAL_WATCHERS: usize = 4096;
 /// About the memory of a watcher without its group, and of a reserved id.
 const WATCHER_BYTES: usize = 160;
 const RESERVED_ID_BYTES: usize = 24;
-/// The last part of the watchers' memory is kept for streams with fewer watchers than this, and
-/// for groups below this size, so that one greedy client cannot lock out the others.
-const MODEST_WATCHERS: usize = 16;
-const MODEST_GROUP_BYTES: usize = 2048;
 const OUT_OF_MEMORY: &str = "etcdserver: too many watchers for the memory limit of this member; cancel some, watch prefixes instead of single keys, or raise the limit";
 
 /// The next responses to send on a stream.
@@ -96,8 +90,10 @@ pub struct WatchHub {
     pub(super) fragment_bytes: usize,
     /// Lowers the limits of each outbox, in tests and the simulator.
     outbox_bytes_max: usize,
-    pub(super) ledger: Ledger,
-    watcher_memory: WatcherMemory,
+    /// Pays for what streams share.
+    pub(super) account: Account,
+    /// For the sweep and the reserved ids.
+    shared_state: Grant,
     /// The header template for all watch responses. Each response sets the revision itself.
     pub(super) header: ResponseHeader,
     events_sent: u64,
@@ -108,7 +104,7 @@ pub struct WatchHub {
 
 impl WatchHub {
     pub fn new(fragment_bytes: usize) -> Self {
-        let memory = Arc::<MemoryBudget>::default();
+        let account = Account::default();
         Self {
             // A placeholder: creating the first watcher sets it from the store's revision.
             next_revision: Revision(0),
@@ -124,8 +120,8 @@ impl WatchHub {
             progress_requests: BTreeSet::new(),
             fragment_bytes,
             outbox_bytes_max: usize::MAX,
-            ledger: Ledger::new(HeldMemory::new, &memory),
-            watcher_memory: WatcherMemory::new(memory),
+            shared_state: account.grant(Kind::Lasting),
+            account,
             header: ResponseHeader::default(),
             events_sent: 0,
             auth_at_last_permission_check: AuthStamp::default(),
@@ -136,16 +132,22 @@ impl WatchHub {
         self.outbox_bytes_max = bytes_max;
     }
 
-    /// Charges watchers and their responses to `memory`. Call it before the first stream opens.
-    pub fn count_in(&mut self, memory: Arc<MemoryBudget>) {
-        assert!(self.streams.is_empty(), "invariant: everything is charged to one budget");
-        self.ledger = Ledger::new(HeldMemory::new, &memory);
-        self.watcher_memory = WatcherMemory::new(memory);
+    /// Sets the shard's account. Call it before the first stream opens.
+    pub fn count_in(&mut self, account: Account) {
+        assert!(self.streams.is_empty(), "invariant: everything is granted by one pool");
+        self.shared_state = account.grant(Kind::Lasting);
+        self.account = account;
     }
 
-    /// The limits for encoding and queuing events, which are lower under memory pressure.
-    pub(super) fn sizes(&self) -> WatchSizes {
-        WatchSizes::within(self.ledger.memory()).with_outboxes_up_to(self.outbox_bytes_max)
+    /// The limits for encoding events that streams share.
+    pub(super) fn shared_sizes(&self) -> WatchSizes {
+        WatchSizes::within(self.account.spare()).with_outboxes_up_to(self.outbox_bytes_max)
+    }
+
+    /// The limits for what one stream queues.
+    pub(super) fn sizes(&self, stream: usize) -> WatchSizes {
+        let spare_bytes = self.streams[stream].account().spare();
+        WatchSizes::within(spare_bytes).with_outboxes_up_to(self.outbox_bytes_max)
     }
 
     /// Most bytes of events in a response that is encoded at once. Only `large` makes fragments.
@@ -153,14 +155,8 @@ impl WatchHub {
         self.fragment_bytes.saturating_sub(1)
     }
 
-    pub(super) fn charge_watchers(&mut self) {
-        let id_bytes = self.reserved_id_count * RESERVED_ID_BYTES;
-        self.watcher_memory.set(
-            self.watcher_count * WATCHER_BYTES
-                + self.groups.bytes()
-                + self.sweep.bytes()
-                + id_bytes,
-        );
+    pub(super) fn cover_shared_state(&mut self) {
+        self.shared_state.cover(self.sweep.bytes() + self.reserved_id_count * RESERVED_ID_BYTES);
     }
 
     pub fn is_empty(&self) -> bool {
@@ -180,8 +176,13 @@ impl WatchHub {
     }
 
     /// Adds a watch stream, and returns the number that the hub's other methods take as `stream`.
+    pub fn open_for(&mut self, account: &Account) -> usize {
+        self.streams.insert(HubStream::new(account))
+    }
+
+    /// Like [`Self::open_for`], on the shard's account.
     pub fn open(&mut self) -> usize {
-        self.streams.insert(HubStream::new(self.ledger.clone()))
+        self.streams.insert(HubStream::new(&self.account))
     }
 
     /// Removes some watchers of a stream that has ended, and the stream with the last of them.
@@ -193,13 +194,13 @@ impl WatchHub {
             self.forget(WatcherId { stream, id });
         }
         if !self.streams[stream].watchers.is_empty() {
-            self.charge_watchers();
+            self.cover_shared_state();
             return false;
         }
         self.progress_requests.remove(&stream);
         let closed = self.streams.remove(stream);
         self.reserved_id_count -= closed.reserved_ids.len();
-        self.charge_watchers();
+        self.cover_shared_state();
         assert!(closed.lagging_ids.is_empty(), "invariant: only a stream's own watchers lag in it");
         assert!(
             !self.streams.is_empty() || self.watcher_count == 0,
@@ -262,7 +263,7 @@ impl WatchHub {
 
     /// Whether so many responses are queued that the stream must not take requests.
     pub fn is_full(&self, stream: usize) -> bool {
-        !self.streams[stream].outbox.has_room_for_entries(self.sizes())
+        !self.streams[stream].outbox.has_room_for_entries(self.sizes(stream))
     }
 
     /// The status with which the stream has to end once it has no output, if any.
@@ -292,14 +293,17 @@ impl WatchHub {
         }
         let range = WatchedRange::new(&request.key, &request.range_end);
         let selection = Selection { range, options: EventOptions::new(request) };
-        let HubStream { watchers, reserved_ids, next_free_id, .. } = &mut self.streams[stream];
+        let HubStream { watchers, reserved_ids, next_free_id, grant, .. } =
+            &mut self.streams[stream];
         let is_taken = |id| watchers.contains_key(&id) || reserved_ids.contains(&id);
         let forbidden = user.as_ref().err().copied();
         let group_bytes = WatcherGroups::group_bytes(&selection);
-        let is_modest = watchers.len() < MODEST_WATCHERS && group_bytes < MODEST_GROUP_BYTES;
         let admit = |id| {
-            let fits = self.watcher_memory.admits(WATCHER_BYTES + group_bytes, is_modest);
-            if fits { Ok(id) } else { Err(OUT_OF_MEMORY) }
+            if grant.try_resize(grant.bytes() + WATCHER_BYTES + group_bytes) {
+                return Ok(id);
+            }
+            grant.account().pool().count_refusal();
+            Err(OUT_OF_MEMORY)
         };
         let checked = check_create(request, &selection.range, forbidden, next_free_id, is_taken);
         let id = match checked.and_then(admit) {
@@ -350,7 +354,6 @@ impl WatchHub {
         hub_stream.outbox.push(&created);
         hub_stream.end = None;
         self.watcher_count += 1;
-        self.charge_watchers();
         self.classify_watcher(WatcherId { stream, id });
         if request.start_revision > 0 {
             self.end_if_lost(WatcherId { stream, id }, view);
@@ -385,7 +388,7 @@ impl WatchHub {
         // revision before them.
         let next_revision =
             self.scan.as_ref().map_or(self.next_revision, |scan| scan.revisions.start);
-        let sizes = self.sizes();
+        let sizes = self.shared_sizes();
         let mut checked_count = 0;
         for stream_id in first_stream..=last_stream {
             if checked_count >= INTERVAL_WATCHERS {
@@ -466,6 +469,9 @@ impl WatchHub {
     pub(super) fn forget(&mut self, watcher_id: WatcherId) {
         self.unclassify_watcher(watcher_id);
         if let Some(watcher) = self.streams[watcher_id.stream].watchers.remove(&watcher_id.id) {
+            let group_bytes = WatcherGroups::group_bytes(self.groups.selection(watcher.group));
+            let grant = &mut self.streams[watcher_id.stream].grant;
+            grant.shrink_to(grant.bytes() - WATCHER_BYTES - group_bytes);
             self.groups.remove_watcher(watcher.group);
             self.watcher_count -= 1;
         }

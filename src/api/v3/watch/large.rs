@@ -3,18 +3,17 @@
 //!
 //! A response is measured first, and then encoded in parts as the client takes them. Both happen in
 //! slices, each in its turn. A watcher that accepts fragments gets several responses, any other
-//! gets one. A slow client costs a position and a view, and one encoded event unless there is
-//! memory pressure.
+//! gets one. A slow client costs a position and a view, and one encoded event if there is
+//! memory to spare.
 
 mod send;
 
 use std::ops::ControlFlow;
-use std::sync::Arc;
 
 use bytes::{Buf, Bytes, BytesMut};
 use prost::Message;
+use urd_memory::Account;
 use urd_proto::etcdserverpb::WatchResponse;
-use urd_rpc::fair::{MemoryBudget, MemoryPressure, charge_until_dropped};
 use urd_store::watch::{CHANGE_COST_BYTES, ChangeSpan, EventField, WatchPosition, walk_span};
 use urd_store::{Checked, View};
 
@@ -22,6 +21,7 @@ pub(super) use self::send::send;
 use super::horizon::Horizon;
 use super::range::Selection;
 use super::sizes::STEP_BYTES;
+use crate::v3::held_view::Movable;
 
 /// The events of one large revision for one watcher.
 #[derive(Clone, Debug)]
@@ -77,18 +77,6 @@ impl LargeRevision {
         self.head.watch_id
     }
 
-    /// Continues in a newer view, so that the old one can be freed. False if a compaction has
-    /// removed anything that the events need.
-    fn move_to(&mut self, view: &View) -> bool {
-        let horizon = Horizon::of(view);
-        let has_same_events =
-            horizon.compacted < self.span.revision() || horizon == Horizon::of(&self.view);
-        if has_same_events {
-            self.view = view.clone();
-        }
-        has_same_events
-    }
-
     /// Adds the sizes of some more events to `unsent_bytes`, the length of the next response. True
     /// once that length is known: at the end of the revision, or of a fragment.
     fn measure(&mut self) -> Checked<bool> {
@@ -139,10 +127,10 @@ impl LargeRevision {
 
     /// Encodes up to `bytes_max` more bytes of the response's events. Empty if no change read in
     /// this call matches the watcher.
-    fn next_part(&mut self, bytes_max: usize, memory: &Arc<MemoryBudget>) -> Checked<Bytes> {
+    fn next_part(&mut self, bytes_max: usize, account: &Account) -> Checked<Bytes> {
         let bytes_max = bytes_max.min(self.unsent_bytes);
         let part = match self.event_rest.len() {
-            0 => self.encode(bytes_max, memory)?,
+            0 => self.encode(bytes_max, account)?,
             rest_bytes if rest_bytes <= bytes_max => std::mem::take(&mut self.event_rest),
             _ => self.event_rest.split_to(bytes_max),
         };
@@ -156,9 +144,9 @@ impl LargeRevision {
     }
 
     /// Encodes up to `bytes_max` bytes. If that cuts the last event, its rest goes to `event_rest`,
-    /// which must be sent before the next call. Under memory pressure only the offset is kept, and
+    /// which must be sent before the next call. Without spare memory only the offset is kept, and
     /// the next call encodes the event again.
-    fn encode(&mut self, bytes_max: usize, memory: &Arc<MemoryBudget>) -> Checked<Bytes> {
+    fn encode(&mut self, bytes_max: usize, account: &Account) -> Checked<Bytes> {
         let view = self.view.clone();
         let mut part = BytesMut::with_capacity(bytes_max);
         let mut work_bytes = 0;
@@ -184,18 +172,30 @@ impl LargeRevision {
                 if skipped_bytes + taken_bytes == encoded_event.len() {
                     return ControlFlow::Continue(());
                 }
-                if memory.pressure() > MemoryPressure::Low {
+                let Some(grant) = account.try_spare(encoded_event.capacity()) else {
                     self.offset_in_next_event = skipped_bytes + taken_bytes;
                     return ControlFlow::Break(());
-                }
-                self.event_rest = charge_until_dropped(memory, encoded_event.freeze());
+                };
+                self.event_rest = grant.attach(encoded_event);
                 self.event_rest.advance(skipped_bytes + taken_bytes);
                 ControlFlow::Continue(())
             })
         })?;
         self.next_to_encode =
             stopped_at.unwrap_or(WatchPosition::first_of(self.span.revision().next()));
-        Ok(charge_until_dropped(memory, part.freeze()))
+        Ok(part.freeze())
+    }
+}
+
+impl Movable for Box<LargeRevision> {
+    fn move_to(&mut self, view: &View) -> bool {
+        let horizon = Horizon::of(view);
+        let has_same_events =
+            horizon.compacted < self.span.revision() || horizon == Horizon::of(&self.view);
+        if has_same_events {
+            self.view = view.clone();
+        }
+        has_same_events
     }
 }
 
@@ -206,10 +206,10 @@ mod tests {
     impl LargeRevision {
         /// Encodes all responses of the revision at once, without flow control.
         pub(in crate::v3::watch) fn into_messages(mut self) -> Vec<Bytes> {
-            // With a memory budget of 0, events that span several parts of a response are encoded
+            // Without any memory, events that span several parts of a response are encoded
             // again.
             let mut messages = Vec::new();
-            let memory = Arc::new(MemoryBudget::new(0));
+            let account = Account::new(&urd_memory::Pool::new(0), 0);
             loop {
                 while !self.measure().expect("the files of a test are sound") {}
                 if self.unsent_bytes == 0 {
@@ -218,7 +218,7 @@ mod tests {
                 let mut message = self.head().to_vec();
                 while self.unsent_bytes > 0 {
                     message.extend_from_slice(
-                        &self.next_part(64 << 10, &memory).expect("the files of a test are sound"),
+                        &self.next_part(64 << 10, &account).expect("the files of a test are sound"),
                     );
                 }
                 messages.push(message.into());

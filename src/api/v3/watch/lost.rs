@@ -85,6 +85,6 @@ impl WatchHub {
         // A standby may have copied changes after the gap before it has learned of the gap.
         self.streams[stream].outbox.abandon(id);
         self.end_as_compacted(watcher_id, resume_revision);
-        self.charge_watchers();
+        self.cover_shared_state();
     }
 }

@@ -78,7 +78,7 @@ pub fn watch<N: LeaderAccess + WatchAccess>(
     credentials: Credentials,
     reply: Box<dyn Reply>,
 ) {
-    let stream_id = node.state().watchers.borrow_mut().open();
+    let stream_id = node.state().watchers.borrow_mut().open_for(&reply.account());
     node.state().watchers.borrow_mut().streams[stream_id].client =
         credentials.client.address.map(|address| address.ip());
     let mut task = StreamTask {
@@ -121,7 +121,7 @@ struct StreamTask<N> {
     /// The client has closed its sending side.
     is_input_closed: bool,
     /// The rest of a long response. It stays here, where streams share it, until the client can take
-    /// it: in the connection, each stream's copy would count toward the memory budget.
+    /// it: in the connection, each stream's copy would need a grant.
     unsent_events: Bytes,
     /// The work of reading and sending since the stream's last turn, or since it last had nothing
     /// to do.

@@ -13,13 +13,13 @@ use prost::Message;
 use prost::encoding::{int64, message};
 use urd_base::ids::Revision;
 use urd_base::waker::WakerSlot;
+use urd_memory::{Account, Grant, Kind};
 use urd_proto::etcdserverpb::{ResponseHeader, WatchResponse};
 use urd_rpc::encoded::{Encoded, Frames};
 use urd_store::watch::ChangeSpan;
 
 use super::events::{Outgoing, SHARED_BYTES_MIN, SharedEvents};
 use super::sizes::WatchSizes;
-use crate::memory::Ledger;
 
 /// The watch id of responses about no watcher or about all of them: etcd's `InvalidWatchID`.
 pub const NO_WATCH_ID: i64 = -1;
@@ -29,6 +29,8 @@ const FRAMES_BYTES: usize = 32 * 1024;
 const ALWAYS_COPIED_BYTES: usize = 2048;
 /// The number of responses that etcd keeps in memory for a stream, whatever their size.
 const SHORT_OUTBOX_ENTRIES: usize = 128;
+/// Entries up to this size are part of the state of their stream.
+const ASSURED_BYTES: usize = 1024;
 /// Protobuf's field numbers in `WatchResponse`.
 const HEADER_FIELD: u32 = 1;
 const WATCH_ID_FIELD: u32 = 2;
@@ -172,27 +174,21 @@ pub(super) struct Outbox {
     abandoned_ids: BTreeSet<i64>,
     #[cfg(test)]
     pub(super) drop_count: usize,
-    /// The entries are charged here. Encoded events charge themselves.
-    ledger: Ledger,
+    /// Covers the entries beyond [`ASSURED_BYTES`]. Encoded events have grants of their own.
+    grant: Grant,
     /// Wakes the stream's task. Each queued response does that.
     pub(super) waker: WakerSlot,
 }
 
-impl Drop for Outbox {
-    fn drop(&mut self) {
-        self.ledger.subtract(self.usage.entry_bytes + self.usage.found_bytes);
-    }
-}
-
 impl Outbox {
-    pub(super) fn new(ledger: Ledger) -> Self {
+    pub(super) fn new(account: &Account) -> Self {
         Self {
             queue: VecDeque::new(),
             usage: Usage::default(),
             abandoned_ids: BTreeSet::new(),
             #[cfg(test)]
             drop_count: 0,
-            ledger,
+            grant: account.grant(Kind::Buffers),
             waker: WakerSlot::default(),
         }
     }
@@ -257,7 +253,12 @@ impl Outbox {
         self.usage.found_bytes += found_bytes;
         self.usage.event_bytes += event_bytes;
         self.usage.stored_batches += stored_batches;
-        self.ledger.add(entry_bytes + found_bytes);
+        self.cover_entries();
+    }
+
+    fn cover_entries(&mut self) {
+        let bytes = self.usage.entry_bytes + self.usage.found_bytes;
+        self.grant.cover(bytes.saturating_sub(ASSURED_BYTES).next_multiple_of(ASSURED_BYTES));
     }
 
     fn pop_front(&mut self) -> Option<Queued> {
@@ -267,7 +268,7 @@ impl Outbox {
         self.usage.found_bytes -= found_bytes;
         self.usage.event_bytes -= event_bytes;
         self.usage.stored_batches -= stored_batches;
-        self.ledger.subtract(entry_bytes + found_bytes);
+        self.cover_entries();
         // Watch streams are long-lived and mostly idle, so they must not keep a burst's allocation.
         if self.queue.len() <= self.queue.capacity() / 4 {
             self.queue.shrink_to(2 * self.queue.len());
@@ -368,11 +369,11 @@ impl Outbox {
             }
         });
         if !dropped.watch_ids.is_empty() {
-            self.ledger.subtract(self.usage.entry_bytes + self.usage.found_bytes);
             self.usage = Usage::default();
             let queue = std::mem::take(&mut self.queue);
             queue.iter().for_each(|queued| self.charge(queued));
             self.queue = queue;
+            self.cover_entries();
         }
         dropped.watch_ids.retain(|id| !abandoned_ids.contains(id));
         dropped

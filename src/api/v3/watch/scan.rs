@@ -11,13 +11,13 @@ use std::ops::{ControlFlow, Range};
 use std::rc::Rc;
 
 use urd_base::ids::Revision;
+use urd_memory::Account;
 use urd_store::watch::{ChangeSpan, WatchPosition, WatchedChange, walk_changes};
 use urd_store::{Checked, View};
 
 use super::events::{EventBuffer, SharedEvents};
 use super::groups::{WatcherGroups, WatcherId};
 use super::sizes::STEP_BYTES;
-use crate::memory::Ledger;
 
 /// The work of matching a change with one group, without encoding it.
 const MATCH_COST_BYTES: usize = 32;
@@ -71,7 +71,7 @@ pub(super) struct Scan {
     /// The revisions that the scan reads.
     pub(super) revisions: Range<Revision>,
     limits: ScanLimits,
-    ledger: Ledger,
+    account: Account,
     /// Set while the scan is paused within its last revision. It keeps the view, because later
     /// views may have that revision compacted.
     paused_at: Option<(WatchPosition, View)>,
@@ -91,14 +91,14 @@ impl Scan {
         view: &View,
         revisions: Range<Revision>,
         limits: ScanLimits,
-        ledger: &Ledger,
+        account: &Account,
     ) -> Checked<Self> {
         assert!(!revisions.is_empty(), "invariant: each scan makes progress");
         let first_change = WatchPosition::first_of(revisions.start);
         let mut scan = Self {
             revisions,
             limits,
-            ledger: ledger.clone(),
+            account: account.clone(),
             paused_at: None,
             matches: Vec::new(),
             undelivered: BinaryHeap::new(),
@@ -150,7 +150,7 @@ impl Scan {
         }
         for Match { span, events, .. } in &mut self.matches {
             if let MatchEvents::Encoding(buffer) = events {
-                let shared = std::mem::take(buffer).share(span.revision(), &self.ledger);
+                let shared = std::mem::take(buffer).share(span.revision(), &self.account);
                 *events = MatchEvents::Encoded(shared);
             }
         }

@@ -1,12 +1,10 @@
 //! How much the hub reads and queues at once.
 
-use urd_rpc::fair::{MemoryBudget, MemoryPressure};
-
 /// The work after which a read of the history pauses for other tasks, in the units of
 /// [`WatchedChange::cost_bytes`](urd_store::watch::WatchedChange::cost_bytes).
 pub(super) const STEP_BYTES: usize = 1 << 20;
 
-/// Limits that shrink under memory pressure. Each can be exceeded by one item.
+/// Limits that shrink with the spare memory. Each can be exceeded by one item.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct WatchSizes {
     /// The events that one scan of new revisions encodes for all synced watchers together.
@@ -29,35 +27,15 @@ pub(super) struct WatchSizes {
 }
 
 impl WatchSizes {
-    pub(super) fn within(memory: &MemoryBudget) -> Self {
-        match memory.pressure() {
-            MemoryPressure::Low => Self {
-                scan_event_bytes: 4 << 20,
-                outbox_event_bytes: 1 << 20,
-                short_outbox_event_bytes: memory.budget() / 16,
-                outbox_entry_bytes: 1 << 20,
-                outbox_found_bytes: 64 << 10,
-                found_bytes_per_watcher: 512,
-                read_ahead_bytes: 256 << 10,
-            },
-            MemoryPressure::High => Self {
-                scan_event_bytes: 256 << 10,
-                outbox_event_bytes: 64 << 10,
-                short_outbox_event_bytes: 0,
-                outbox_entry_bytes: 64 << 10,
-                outbox_found_bytes: 8 << 10,
-                found_bytes_per_watcher: 256,
-                read_ahead_bytes: 16 << 10,
-            },
-            MemoryPressure::Severe => Self {
-                scan_event_bytes: 0,
-                outbox_event_bytes: 0,
-                short_outbox_event_bytes: 0,
-                outbox_entry_bytes: 2 << 10,
-                outbox_found_bytes: 512,
-                found_bytes_per_watcher: 0,
-                read_ahead_bytes: 512,
-            },
+    pub(super) fn within(spare_bytes: usize) -> Self {
+        Self {
+            scan_event_bytes: (spare_bytes / 2).min(4 << 20),
+            outbox_event_bytes: (spare_bytes / 4).min(1 << 20),
+            short_outbox_event_bytes: spare_bytes / 3,
+            outbox_entry_bytes: (spare_bytes / 4).clamp(2 << 10, 1 << 20),
+            outbox_found_bytes: (spare_bytes / 32).clamp(512, 64 << 10),
+            found_bytes_per_watcher: (spare_bytes / 4096).min(512),
+            read_ahead_bytes: (spare_bytes / 8).clamp(512, 256 << 10),
         }
     }
 

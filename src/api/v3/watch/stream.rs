@@ -5,12 +5,12 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use urd_base::ids::Revision;
+use urd_memory::{Account, Grant, Kind};
 use urd_rpc::status::Status;
 use urd_store::watch::ChangeSpan;
 
 use super::outbox::{Content, Outbox};
 use super::sizes::WatchSizes;
-use crate::memory::Ledger;
 
 const RESERVED_IDS_MAX: usize = 4096;
 
@@ -83,6 +83,8 @@ impl Watcher {
 #[derive(Debug)]
 pub(super) struct HubStream {
     pub(super) outbox: Outbox,
+    /// For the watchers, each with its group, even if it shares that.
+    pub(super) grant: Grant,
     pub(super) watchers: BTreeMap<i64, Watcher>,
     /// Ids of watchers that compaction has ended. As in etcd, no new watcher may use one until the
     /// client cancels it.
@@ -102,9 +104,10 @@ pub(super) struct HubStream {
 }
 
 impl HubStream {
-    pub(super) fn new(ledger: Ledger) -> Self {
+    pub(super) fn new(account: &Account) -> Self {
         Self {
-            outbox: Outbox::new(ledger),
+            outbox: Outbox::new(account),
+            grant: account.grant(Kind::Lasting),
             watchers: BTreeMap::new(),
             reserved_ids: BTreeSet::new(),
             next_free_id: 0,
@@ -115,6 +118,10 @@ impl HubStream {
             sent_bytes: 0,
             end: None,
         }
+    }
+
+    pub(super) fn account(&self) -> &Account {
+        self.grant.account()
     }
 
     pub(super) fn watcher_mut(&mut self, id: i64) -> &mut Watcher {

@@ -135,7 +135,7 @@ impl WatchHub {
     pub fn sweep(&mut self, view: &View) -> Checked<Option<Duration>> {
         self.end_forbidden_watchers(view);
         let is_in_round = self.advance_sweep(view).inspect_err(|_| self.stop_after_damage())?;
-        self.charge_watchers();
+        self.cover_shared_state();
         if is_in_round {
             self.sweep.steps_in_round = self.sweep.steps_in_round.saturating_add(1);
             return Ok(None);
@@ -160,7 +160,7 @@ impl WatchHub {
                     return Ok(true);
                 }
                 let groups = &mut self.sweep.groups;
-                let scan = Scan::begin(groups, view, revisions, LIMITS, &self.ledger)?;
+                let scan = Scan::begin(groups, view, revisions, LIMITS, &self.account)?;
                 self.sweep.is_last_stop =
                     scan.revisions.end == self.next_revision || start == view.compacted();
                 scan
@@ -207,7 +207,7 @@ impl WatchHub {
     /// the number of riders, and one more for every few matches.
     fn queue_for_riders(&mut self, stream_id: usize, scan: &Scan, audience: &Audience) -> usize {
         let spans: Vec<ChangeSpan> = scan.matches_of(audience).map(|found| found.span).collect();
-        let sizes = self.sizes();
+        let sizes = self.shared_sizes();
         let watchers = &self.streams[stream_id].watchers;
         let mut ids_by_first_span = BTreeMap::<usize, Vec<i64>>::new();
         for id in &audience.watch_ids {

@@ -3,13 +3,13 @@
 mod catch_up;
 mod lost;
 
-use std::sync::Arc;
 use std::task::{Context, Waker};
 
 use bytes::Bytes;
 use prost::Message;
 use urd_base::error::Rejected;
 use urd_base::ids::{Index, Revision, Term};
+use urd_memory::{Account, Grant, Kind, Pool};
 use urd_proto::authpb::{Permission, UserAddOptions};
 use urd_proto::etcdserverpb::request_op::Request;
 use urd_proto::etcdserverpb::watch_create_request::FilterType;
@@ -22,7 +22,6 @@ use urd_proto::etcdserverpb::{
 use urd_proto::mvccpb::Event;
 use urd_proto::mvccpb::event::EventType;
 use urd_rpc::Encoded;
-use urd_rpc::fair::{HeldMemory, MemoryBudget};
 use urd_store::auth::{self, Caller};
 use urd_store::command::{Batch, BatchBuilder, Command};
 use urd_store::watch::{CHANGE_COST_BYTES, event, for_each_change};
@@ -328,7 +327,11 @@ fn a_slow_stream_has_a_bounded_outbox_and_gets_all_events() {
         seen.extend(short(&world.receive(quick)));
     }
     assert_eq!(seen.len(), 1000);
-    assert!(world.hub.ledger.sum() < 220_000, "{}", world.hub.ledger.sum());
+    assert!(
+        world.hub.account.pool().used(Kind::Buffers) < 220_000,
+        "{}",
+        world.hub.account.pool().used(Kind::Buffers)
+    );
     assert_eq!(world.hub.watched().behind, 1);
     assert_eq!(short(&world.receive(slow)), seen);
     // It is up to date again.
@@ -400,11 +403,10 @@ fn a_large_deletion_is_not_encoded_at_once() {
     // With plenty of memory, and with none.
     for used_bytes in [0, 1 << 30] {
         let mut world = World::new();
-        let memory = Arc::new(MemoryBudget::new(4 << 30));
+        let memory = Pool::new(4 << 30);
         world.hub = WatchHub::new(500_000);
-        world.hub.count_in(Arc::clone(&memory));
-        let mut others = HeldMemory::new(Arc::clone(&memory));
-        others.set(used_bytes);
+        world.hub.count_in(Account::new(&memory, 0));
+        let _others = Account::new(&memory, 0).cover(Kind::Buffers, used_bytes);
         (0..30).for_each(|nth| world.put(&format!("k{nth}"), &format!("{nth:3}").repeat(70_000)));
         world.put("kz", "small");
         let start = world.store.view().revision().0 + 1;
@@ -419,7 +421,7 @@ fn a_large_deletion_is_not_encoded_at_once() {
         world.delete("k", "l");
         world.put("k", "after");
         world.watch(late, WatchCreateRequest { start_revision: start, ..all });
-        assert_eq!(memory.used(), used_bytes);
+        assert!(memory.used(Kind::Buffers) - used_bytes < 10_000);
 
         let view = world.store.view();
         let expected = stored_events(&view, start, "k");

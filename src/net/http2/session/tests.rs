@@ -21,7 +21,7 @@ fn session() -> Session {
         resets_per_second: 100,
         ping_interval_min: Duration::ZERO,
     };
-    let mut session = Session::new(4, 1 << 20, FloodGuard::new(limits), &Arc::default());
+    let mut session = Session::new(4, 1 << 20, FloodGuard::new(limits), &Account::default());
     session.sender.buffer.clear();
     session
 }
@@ -391,7 +391,7 @@ fn requests_of_a_stream_that_the_service_does_not_read_are_bounded() {
 
 #[test]
 fn a_client_that_ignores_the_lowered_window_is_disconnected() {
-    let memory = Arc::new(MemoryBudget::new(64 << 20));
+    let memory = Account::new(&urd_memory::Pool::new(28 << 20), 0);
     let guard = session().guard;
     let mut session = Session::new(1000, 1 << 20, guard, &memory);
     feed(&mut session, &frame(kind::SETTINGS, 0, 0, b"")).unwrap();

@@ -247,6 +247,10 @@ impl Respond for Caller {
 }
 
 impl Reply for Caller {
+    fn account(&self) -> urd_memory::Account {
+        urd_memory::Account::default()
+    }
+
     fn connection(&self) -> u64 {
         1
     }

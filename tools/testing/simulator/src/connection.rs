@@ -193,6 +193,10 @@ impl Respond for ServiceEnd {
 }
 
 impl Reply for ServiceEnd {
+    fn account(&self) -> urd_memory::Account {
+        urd_memory::Account::default()
+    }
+
     fn connection(&self) -> u64 {
         0
     }

@@ -1,28 +1,27 @@
 //! Sends a large revision in parts, as its client takes them.
 
 use std::future::poll_fn;
-use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
+use futures_lite::future::or;
 use urd_base::error::Unavailable;
 use urd_base::limits;
-use urd_rpc::fair::{Credit, MemoryPressure, Share};
+use urd_base::race::after;
+use urd_rpc::fair::{Credit, Share};
 use urd_rpc::reply::{Cancelled, ReplyStream};
 use urd_rpc::status::{Code, Status};
 
 use super::LargeRevision;
-use crate::node::{Tasks, run_read_step, with_timeout};
+use crate::node::{Tasks, run_read_step};
+use crate::v3::held_view::HeldView;
 use crate::v3::watch::ending::Reason;
 use crate::v3::watch::groups::WatcherId;
 use crate::v3::watch::stream::{CLIENT_GONE, WatchStreamEnd};
 
-/// The smallest part without memory pressure. Each part costs a look-up in the history.
+/// The smallest part while there is memory to spare. Each part costs a look-up in the history.
 const PART_BYTES_MIN: usize = 64 * 1024;
-/// The smallest part under memory pressure, when an event is encoded again for each of its parts.
+/// The smallest part otherwise, when an event is encoded again for each of its parts.
 const SCARCE_PART_BYTES_MIN: usize = 4 * 1024;
-/// While its client takes nothing, a response moves to the newest view this often.
-const VIEW_LIFETIME: Duration = Duration::from_secs(2);
 
 /// Cancels the watcher if a response is larger than clients accept.
 pub(in crate::v3::watch) async fn send<N: Tasks>(
@@ -34,12 +33,14 @@ pub(in crate::v3::watch) async fn send<N: Tasks>(
 ) -> Result<(), WatchStreamEnd> {
     let hub = &node.state().watchers;
     let mut credit = Credit::default();
+    let account = hub.borrow().streams[stream_id].account().clone();
+    let view = &mut HeldView::new(node, &account);
     // Each round sends one response. A gRPC message begins with its length, so the events are
     // measured first.
     while large.next_to_measure.is_some() {
         let mut is_measured = false;
         while !is_measured && large.unsent_bytes <= limits::RESPONSE_BYTES_MAX {
-            wait_for_capacity(node, stream, &mut large).await?;
+            wait_for_capacity(node, stream, view, &mut large).await?;
             node.state().turns.wait_for_turn(share).await;
             (large, is_measured) = run_read_step(node, large, |large| large.measure()).await?;
         }
@@ -69,12 +70,12 @@ pub(in crate::v3::watch) async fn send<N: Tasks>(
             stream.preview_part(&head);
             let mut preview = large.clone();
             while preview.unsent_bytes > 0 {
-                wait_for_capacity(node, stream, &mut preview).await?;
+                wait_for_capacity(node, stream, view, &mut preview).await?;
                 node.state().turns.wait_for_turn(share).await;
-                // These parts are dropped at once, so they can be large under any pressure.
-                let memory = Arc::clone(node.state().turns.memory());
+                // These parts are dropped at once, so they can be large even if memory is short.
+                let account = account.clone();
                 let encode = move |it: &mut Box<LargeRevision>| {
-                    it.next_part(limits::RANGE_SLICE_BYTES, &memory)
+                    it.next_part(limits::RANGE_SLICE_BYTES, &account)
                 };
                 let part;
                 (preview, part) = run_read_step(node, preview, encode).await?;
@@ -84,7 +85,7 @@ pub(in crate::v3::watch) async fn send<N: Tasks>(
         stream.send_part(head);
         while large.unsent_bytes > 0 {
             let part;
-            (large, part) = next_part(node, stream, large, share, &mut credit).await?;
+            (large, part) = next_part(node, stream, view, large, share, &mut credit).await?;
             if !part.is_empty() {
                 hub.borrow_mut().streams[stream_id].sent_bytes += part.len();
                 stream.send_part(part);
@@ -99,25 +100,25 @@ pub(in crate::v3::watch) async fn send<N: Tasks>(
 async fn next_part<N: Tasks>(
     node: &N,
     stream: &mut dyn ReplyStream,
+    view: &mut HeldView,
     mut large: Box<LargeRevision>,
     share: &Share,
     credit: &mut Credit,
 ) -> Result<(Box<LargeRevision>, Bytes), WatchStreamEnd> {
     let turns = &node.state().turns;
-    let memory = Arc::clone(turns.memory());
+    let account = view.account().clone();
     let part_bytes = |capacity: usize| {
-        let bytes_min = match memory.pressure() {
-            MemoryPressure::Low => PART_BYTES_MIN,
-            MemoryPressure::High | MemoryPressure::Severe => SCARCE_PART_BYTES_MIN,
-        };
+        let has_memory = account.spare() >= 2 * PART_BYTES_MIN;
+        let bytes_min = if has_memory { PART_BYTES_MIN } else { SCARCE_PART_BYTES_MIN };
         capacity.clamp(bytes_min, limits::RANGE_SLICE_BYTES)
     };
-    let wanted_bytes = part_bytes(wait_for_capacity(node, stream, &mut large).await?);
+    let wanted_bytes = part_bytes(wait_for_capacity(node, stream, view, &mut large).await?);
     let granted_bytes = turns.next_part(share, credit, wanted_bytes).await;
-    // Other streams may have filled the connection, or the memory budget, in the meantime.
-    let bytes = part_bytes(wait_for_capacity(node, stream, &mut large).await?).min(granted_bytes);
+    // Other streams may have filled the connection, or taken the memory, in the meantime.
+    let bytes =
+        part_bytes(wait_for_capacity(node, stream, view, &mut large).await?).min(granted_bytes);
     let (large, part) =
-        run_read_step(node, large, move |large| large.next_part(bytes, &memory)).await?;
+        run_read_step(node, large, move |large| large.next_part(bytes, &account)).await?;
     if part.is_empty() {
         // End the turn: the scan used CPU time, although it found no events.
         *credit = Credit::default();
@@ -125,27 +126,17 @@ async fn next_part<N: Tasks>(
     Ok((large, part))
 }
 
-/// Waits until the client can take more of a watch response, and returns how many bytes. A view
-/// keeps memory and obsolete files, so this fails if the client stalls for long after a compaction
-/// has left the events only in the old view.
+/// Waits until the client can take more of a watch response, and returns how many bytes. If the view
+/// cannot be kept, the stream ends, and the client learns of the compaction when it resumes.
 async fn wait_for_capacity<N: Tasks>(
     node: &N,
     stream: &mut dyn ReplyStream,
-    large: &mut LargeRevision,
+    view: &mut HeldView,
+    large: &mut Box<LargeRevision>,
 ) -> Result<usize, WatchStreamEnd> {
-    let mut view_age = Duration::ZERO;
-    while view_age < limits::RESPONSE_STALL_MAX {
-        if node.is_draining() {
-            return Err(Some(Unavailable::Stopped.into()));
-        }
-        let capacity = poll_fn(|context| stream.poll_capacity(context).map(Some));
-        if let Some(capacity) = with_timeout(node, VIEW_LIFETIME, capacity, || None).await {
-            return capacity.map_err(|Cancelled| CLIENT_GONE);
-        }
-        if !large.move_to(&node.published().view) {
-            view_age += VIEW_LIFETIME;
-        }
-    }
-    tracing::warn!("ending a watch: its client has stopped reading events that are now compacted");
-    Err(Some(Status::new(Code::Unavailable, "etcdserver: the client takes no events")))
+    let capacity =
+        poll_fn(|context| stream.poll_capacity(context).map_err(|Cancelled| CLIENT_GONE));
+    let stopped = after(node.until_draining(), Err(Some(Unavailable::Stopped.into())));
+    let waited = view.wait(node, large, or(capacity, stopped)).await;
+    waited.map_err(|_| Status::new(Code::Unavailable, "etcdserver: the client takes no events"))?
 }

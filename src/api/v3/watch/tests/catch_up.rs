@@ -170,9 +170,9 @@ fn a_stream_gets_one_response_for_each_revision_in_order_whatever_their_size() {
 #[test]
 fn stalled_streams_are_charged_and_hold_little_under_pressure() {
     let mut world = World::new();
-    let memory = Arc::new(MemoryBudget::new(16 << 20));
+    let memory = Pool::new(16 << 20);
     world.hub = WatchHub::new(1 << 20);
-    world.hub.count_in(Arc::clone(&memory));
+    world.hub.count_in(Account::new(&memory, 0));
     let streams: Vec<usize> = (0..200).map(|_| world.hub.open()).collect();
     streams.iter().for_each(|stream| world.watch(*stream, on(&stream.to_string(), "")));
     for _ in 0..20 {
@@ -180,18 +180,19 @@ fn stalled_streams_are_charged_and_hold_little_under_pressure() {
         let view = world.apply(&puts.collect::<Vec<_>>());
         while !world.hub.step(&view).unwrap() {}
     }
-    assert!((memory.budget() / 2..memory.budget()).contains(&memory.used()), "{}", memory.used());
+    let (used, room) = (memory.used(Kind::Buffers), memory.room(Kind::Buffers));
+    assert!((room / 3..room).contains(&used), "{used}");
     for &stream in &streams {
         assert_eq!(short(&world.receive(stream)).len(), 20);
     }
-    assert_eq!(world.hub.ledger.sum(), 0);
+    assert_eq!(memory.used(Kind::Buffers), 0);
 }
 
 #[test]
 fn watchers_are_limited_by_memory_but_a_modest_stream_still_gets_one() {
     let mut world = World::new();
-    world.hub.count_in(Arc::new(MemoryBudget::new(1 << 20)));
-    let [greedy, modest] = [(); 2].map(|()| world.hub.open());
+    let memory = Pool::new(400 << 10);
+    let [greedy, modest] = [(); 2].map(|()| world.hub.open_for(&Account::new(&memory, 1 << 20)));
     (0..2000).for_each(|nth| world.watch(greedy, on(&nth.to_string(), "")));
     let received = world.receive(greedy);
     let refused: Vec<_> = received.iter().filter(|it| it.canceled).collect();
@@ -384,7 +385,7 @@ impl RandomRun {
         }
     }
 
-    fn step(&mut self, pressure: &mut HeldMemory) {
+    fn step(&mut self, pressure: &mut Grant) {
         let stream = self.random.usize(..Self::STREAMS);
         let view = self.world.store.view();
         match self.random.u8(..100) {
@@ -401,7 +402,7 @@ impl RandomRun {
                 while !self.world.store.run_compaction() {}
                 self.world.store.publish();
             }
-            22..25 => pressure.set([0, 0, 600 << 20, 900 << 20][self.random.usize(..4)]),
+            22..25 => pressure.cover([0, 0, 11 << 20, 16 << 20][self.random.usize(..4)]),
             25..45 => drop(self.world.hub.step(&view).unwrap()),
             45..60 => {
                 self.sweep_steps += usize::from(self.world.hub.sweep(&view).unwrap().is_none());
@@ -437,25 +438,28 @@ impl RandomRun {
 fn watchers_get_exactly_their_events_in_any_order_of_steps() {
     let mut sweep_steps = 0;
     for seed in 0..12 {
-        let memory = Arc::new(MemoryBudget::new(4 << 30));
-        let mut pressure = HeldMemory::new(Arc::clone(&memory));
+        let memory = Pool::new(64 << 20);
+        let mut pressure = Account::new(&memory, 0).grant(Kind::Buffers);
         let mut world = World::new();
         world.hub = WatchHub::new([2000, STEP_BYTES][seed % 2]);
-        world.hub.count_in(memory);
+        world.hub.count_in(Account::new(&memory, 0));
         world.hub.bound_outboxes([1, 4000, usize::MAX][seed % 3]);
         (0..RandomRun::STREAMS).for_each(|stream| assert_eq!(world.hub.open(), stream));
         let random = fastrand::Rng::with_seed(seed as u64);
         let (all_events, records) = Default::default();
         let mut run = RandomRun { world, random, all_events, records, sweep_steps: 0 };
         (0..500).for_each(|_| run.step(&mut pressure));
-        pressure.set(0);
+        pressure.shrink_to(0);
         run.world.hub.bound_outboxes(usize::MAX);
         for stream in 0..RandomRun::STREAMS {
             let responses = run.world.receive(stream);
             run.record(stream, responses);
         }
         run.check();
-        assert_eq!((run.world.hub.watched().behind, run.world.hub.ledger.sum()), (0, 0));
+        assert_eq!(
+            (run.world.hub.watched().behind, run.world.hub.account.pool().used(Kind::Buffers)),
+            (0, 0)
+        );
         sweep_steps += run.sweep_steps;
     }
     assert!(sweep_steps > 10, "{sweep_steps}");

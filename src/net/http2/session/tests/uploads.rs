@@ -2,26 +2,27 @@
 
 use std::task::{Context, Waker};
 
-use urd_rpc::fair::{HeldMemory, Upload};
+use urd_memory::reaper::STALL_TICKS;
+use urd_memory::{Grant, Kind, Pool};
 
 use super::*;
-use crate::options::STALL_TICKS;
+use crate::options::FLOOR_BYTES;
+use crate::progress::{Delivery, PROGRESS_BYTES};
 
 const WATCH: &str = "/etcdserverpb.Watch/Watch";
-/// The lane for large requests has 2 MiB of it.
-const BUDGET: usize = 8 << 20;
+/// A connection may have a thirty-second of it arriving.
+const POOL_BYTES: usize = 16 << 20;
 const BYTES: usize = 100_000;
 
 fn limited_session() -> Session {
     let mut session = session_with_settings();
     session.bounds.streams_max = 100;
-    session.memory.set_limit(4 * BUDGET as u64);
+    session.account = Account::new(&Pool::new(POOL_BYTES as u64), FLOOR_BYTES);
     session
 }
 
-fn exhaust(session: &mut Session) -> HeldMemory {
-    let mut held = HeldMemory::new(Arc::clone(&session.memory));
-    held.set(BUDGET);
+fn exhaust(session: &mut Session) -> Grant {
+    let held = session.account.cover(Kind::Buffers, POOL_BYTES / 4 + FLOOR_BYTES);
     session.update_allowance();
     session.adjust_initial_window();
     held
@@ -59,31 +60,31 @@ fn admit(session: &mut Session) -> usize {
     session.streams.iter().filter(|(_, stream)| stream.request.is_admitted()).count()
 }
 
-fn finds_stall(session: &Session, checks: usize) -> bool {
-    (0..checks).any(|_| session.memory.check_uploads(Instant::now(), Duration::ZERO))
+/// Sweeps `ticks` times with a client that has received everything. Returns the stalled streams.
+fn stalled_after(session: &mut Session, ticks: u32) -> Vec<u32> {
+    let delivery = Delivery { delivered: u64::MAX, ..Delivery::default() };
+    let stalls = (0..ticks).map(|_| session.sweep(delivery)).last().unwrap();
+    stalls.iter().filter(|it| it.idle_ticks >= STALL_TICKS).map(|it| it.holder).collect()
 }
 
 #[test]
 fn the_progress_of_a_connection_counts_for_all_its_requests() {
     let mut session = limited_session();
     assert_eq!(begin_puts(&mut session, 3), 3);
-    let _waiting = Upload::reserve(&session.memory, BUDGET);
     for _ in 0..3 {
-        send(&mut session, 1, Upload::PROGRESS_BYTES);
-        assert!(!finds_stall(&session, 2));
+        send(&mut session, 1, PROGRESS_BYTES);
+        assert!(stalled_after(&mut session, STALL_TICKS).is_empty());
     }
-    assert!(finds_stall(&session, 1));
+    send(&mut session, 1, 1);
+    assert_eq!(stalled_after(&mut session, 1), [1, 3, 5]);
 }
 
 #[test]
-fn a_connection_takes_a_part_of_the_lane_and_its_stalled_requests_make_room() {
+fn only_a_few_requests_of_a_connection_arrive_at_a_time() {
     let mut session = limited_session();
     assert_eq!(begin_puts(&mut session, 30), 6);
-    let _other = Upload::reserve(&session.memory, BUDGET / 8);
-    assert_eq!(session.memory.waiting_uploads(), 0);
-
-    assert!(finds_stall(&session, 3));
-    assert_eq!(session.sweep().len(), 6);
+    assert_eq!(session.account.pool().waiting(Kind::Requests), 0);
+    assert_eq!(stalled_after(&mut session, STALL_TICKS).len(), 6);
     session.reset(0, ErrorCode::CANCEL);
     assert_eq!(admit(&mut session), 6);
 }
@@ -92,17 +93,27 @@ fn a_connection_takes_a_part_of_the_lane_and_its_stalled_requests_make_room() {
 fn a_complete_request_does_not_stall_while_it_waits_to_start() {
     let mut session = limited_session();
     begin_puts(&mut session, 1);
-    let _waiting = Upload::reserve(&session.memory, BUDGET);
     send(&mut session, 1, BYTES);
     feed(&mut session, &frame(kind::DATA, flag::END_STREAM, 1, b"")).unwrap();
-    assert!(!finds_stall(&session, 10));
+    assert!(stalled_after(&mut session, 2 * STALL_TICKS).is_empty());
+}
+
+#[test]
+fn a_stream_does_not_stall_while_its_data_are_on_the_way() {
+    let mut session = limited_session();
+    feed(&mut session, &call(1, b"")).unwrap();
+    session.take_request(0);
+    session.begin_stream(0);
+    session.send_part(0, vec![7; BYTES].into());
+    for delivered in 0..100 {
+        assert!(session.sweep(Delivery { delivered, ..Delivery::default() }).is_empty());
+    }
+    assert_eq!(stalled_after(&mut session, STALL_TICKS), [1]);
 }
 
 #[test]
 fn unread_messages_pause_the_connection_until_their_stream_is_reset() {
     let mut session = limited_session();
-    let memory = || Arc::clone(&session.memory);
-    let _others: Vec<_> = (0..1000).map(|_| HeldMemory::connection(memory(), 0)).collect();
     open(&mut session, 1, WATCH);
     session.take_target(0);
     for _ in 0..20 {
@@ -111,8 +122,8 @@ fn unread_messages_pause_the_connection_until_their_stream_is_reset() {
     }
     let _pressure = exhaust(&mut session);
     assert!(session.must_pause_for_uploads());
-    let events: Vec<_> = (0..STALL_TICKS).flat_map(|_| session.sweep()).collect();
-    assert!(matches!(events[..], [SessionEvent::Reset(0)]));
+    assert_eq!(stalled_after(&mut session, STALL_TICKS), [1]);
+    assert!(matches!(session.end_stalled(1), Some(SessionEvent::Reset(0))));
     assert!(!session.must_pause_for_uploads());
 }
 
@@ -132,6 +143,7 @@ fn a_data_frame_may_be_taken_in_parts() {
 fn a_request_stream_is_queued_once() {
     let mut session = limited_session();
     let _pressure = exhaust(&mut session);
+    let requests = session.account.cover(Kind::Requests, POOL_BYTES / 2);
     open(&mut session, 1, WATCH);
     for _ in 0..10 {
         announce(&mut session, 1, 2000);
@@ -139,6 +151,7 @@ fn a_request_stream_is_queued_once() {
         assert!(session.poll_request(0, &Context::from_waker(Waker::noop())).is_ready());
     }
     assert_eq!(session.uploads.queued(), 1);
+    drop(requests);
     announce(&mut session, 1, BYTES);
     assert_eq!(admit(&mut session), 1);
 }

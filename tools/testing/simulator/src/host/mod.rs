@@ -14,7 +14,6 @@ use bytes::Bytes;
 use futures_lite::future::yield_now;
 use urd_api::auth::{Authenticator, Tokens};
 use urd_api::limits::ServiceLimits;
-use urd_api::memory::ServiceMemory;
 use urd_api::migration::Migration;
 use urd_api::node::Tasks;
 use urd_api::node::{ApiMeasurement, StateAccess};
@@ -120,7 +119,9 @@ impl HostedShard {
             slow_calls: Rc::new(SlowCalls::new(slow)),
             sampler: Rc::default(),
             usage_scans: Cell::new(0),
-            memory: ServiceMemory::default(),
+            account: Default::default(),
+            slow_readers: Default::default(),
+            queue_key_lanes: Default::default(),
             watchers: RefCell::new(hub),
             v2_watchers: RefCell::default(),
             v2_bcrypt_cost: PASSWORD_COST,

@@ -1,0 +1,233 @@
+//! The owner of grants: a connection, or a shard.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::{Relaxed, SeqCst};
+use std::sync::atomic::{AtomicBool, AtomicUsize};
+
+use tokio::sync::Mutex;
+
+use super::grant::{Grant, TooLarge};
+use super::kind::{Amounts, Kind};
+use super::pool::{Claim, Pool};
+
+/// An account takes whole chunks from the pool, so that small changes stay its own. They grow with
+/// what it holds.
+const CHUNK_BYTES_MIN: usize = 2048;
+const CHUNKS_MAX: usize = 32;
+
+/// A handle on what one connection holds. Clones share it. The default has a pool without a limit.
+#[derive(Clone, Debug)]
+pub struct Account {
+    connection: Arc<Connection>,
+    /// Also counts the grants of this handle, if it is [for one call](Account::for_call).
+    call: Option<Arc<Holdings>>,
+}
+
+#[derive(Debug)]
+struct Connection {
+    pool: Arc<Pool>,
+    holdings: Arc<Holdings>,
+    /// The calls of a connection wait in order, and only the first is in the pool's queue.
+    first_waiter: Mutex<()>,
+    is_overdrawn: AtomicBool,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Holdings {
+    held: Amounts<AtomicUsize>,
+    /// The bytes of buffers for which the pool is not asked.
+    floor: usize,
+    incomplete_messages: AtomicUsize,
+}
+
+impl Holdings {
+    /// The bytes that the pool is charged for `held` bytes.
+    #[inline]
+    fn charge_for(&self, kind: Kind, held: usize) -> usize {
+        let floor = if kind == Kind::Buffers { self.floor } else { 0 };
+        let bytes = held.saturating_sub(floor);
+        let chunk_mask = CHUNK_BYTES_MIN.max(bytes.next_power_of_two() / CHUNKS_MAX) - 1;
+        (bytes + chunk_mask) & !chunk_mask
+    }
+
+    #[inline]
+    pub(super) fn charged(&self, kind: Kind) -> usize {
+        self.charge_for(kind, self.held[kind].load(SeqCst))
+    }
+}
+
+impl Default for Account {
+    fn default() -> Self {
+        Self::new(&Arc::default(), 0)
+    }
+}
+
+impl Account {
+    /// `floor` bytes of [`Kind::Buffers`] are always granted. The caller pays for them otherwise.
+    pub fn new(pool: &Arc<Pool>, floor: usize) -> Self {
+        let connection = Connection {
+            pool: Arc::clone(pool),
+            holdings: Arc::new(Holdings { floor, ..Holdings::default() }),
+            first_waiter: Mutex::new(()),
+            is_overdrawn: AtomicBool::new(false),
+        };
+        Self { connection: Arc::new(connection), call: None }
+    }
+
+    /// A handle on the same account that knows what one call holds, so that the reaper can end that
+    /// call and spare the others.
+    pub fn for_call(&self) -> Self {
+        Self { connection: Arc::clone(&self.connection), call: Some(Arc::default()) }
+    }
+
+    #[inline]
+    pub fn pool(&self) -> &Arc<Pool> {
+        &self.connection.pool
+    }
+
+    /// A grant of no bytes yet.
+    #[inline]
+    pub fn grant(&self, kind: Kind) -> Grant {
+        Grant::new(self.clone(), kind)
+    }
+
+    #[inline]
+    pub fn try_take(&self, kind: Kind, bytes: usize) -> Option<Grant> {
+        let mut grant = self.grant(kind);
+        grant.try_resize(bytes).then_some(grant)
+    }
+
+    pub async fn take(&self, kind: Kind, bytes: usize) -> Result<Grant, TooLarge> {
+        let mut grant = self.grant(kind);
+        grant.resize(bytes).await?;
+        Ok(grant)
+    }
+
+    /// A grant for bytes that exist. See [`Grant::cover`].
+    pub fn cover(&self, kind: Kind, bytes: usize) -> Grant {
+        let mut grant = self.grant(kind);
+        grant.cover(bytes);
+        grant
+    }
+
+    /// About how many more bytes of `kind` the account could get now.
+    #[inline]
+    pub fn available(&self, kind: Kind) -> usize {
+        self.available_in(self.pool().room(kind), kind)
+    }
+
+    /// How many bytes the account may spend on buffers that only save time. They get three
+    /// quarters of the room, so that they never make anybody wait.
+    #[inline]
+    pub fn spare(&self) -> usize {
+        self.available_in(self.pool().room(Kind::Buffers) / 4 * 3, Kind::Buffers)
+    }
+
+    pub fn try_spare(&self, bytes: usize) -> Option<Grant> {
+        if bytes <= self.spare() { self.try_take(Kind::Buffers, bytes) } else { None }
+    }
+
+    #[inline]
+    fn available_in(&self, room: usize, kind: Kind) -> usize {
+        let holdings = self.holdings();
+        let unused_floor = match kind {
+            Kind::Buffers => holdings.floor.saturating_sub(holdings.held[kind].load(Relaxed)),
+            _ => 0,
+        };
+        unused_floor + self.pool().available_in(room, kind, holdings.charged(kind))
+    }
+
+    /// What the call holds, or else the whole connection.
+    pub fn held(&self) -> Amounts {
+        Amounts::from_fn(|kind| self.own().held[kind].load(Relaxed))
+    }
+
+    /// Whether the connection has requests, work, or buffers beyond its floor.
+    pub fn holds_memory_for_calls(&self) -> bool {
+        let kinds = [Kind::Requests, Kind::Buffers, Kind::Work];
+        kinds.into_iter().any(|kind| self.holdings().charged(kind) > 0)
+    }
+
+    /// Whether a [`Grant::cover`] has failed. The connection must end, which frees those bytes.
+    #[inline]
+    pub fn is_overdrawn(&self) -> bool {
+        self.connection.is_overdrawn.load(Relaxed)
+    }
+
+    /// Records that the server has begun, or ceased, to wait for the rest of a message that takes
+    /// memory.
+    pub fn count_incomplete_message(&self, is_incomplete: bool) {
+        let count = &self.own().incomplete_messages;
+        if is_incomplete {
+            count.fetch_add(1, Relaxed)
+        } else {
+            count.fetch_sub(1, Relaxed)
+        };
+    }
+
+    pub fn has_incomplete_message(&self) -> bool {
+        self.own().incomplete_messages.load(Relaxed) > 0
+    }
+
+    fn own(&self) -> &Holdings {
+        self.call.as_ref().unwrap_or(self.holdings())
+    }
+
+    #[inline]
+    pub(super) fn holdings(&self) -> &Arc<Holdings> {
+        &self.connection.holdings
+    }
+
+    pub(super) fn first_waiter(&self) -> &Mutex<()> {
+        &self.connection.first_waiter
+    }
+
+    pub(super) fn mark_overdrawn(&self) {
+        self.connection.is_overdrawn.store(true, Relaxed);
+    }
+
+    /// The bytes for which the pool would be asked if the account grew by `bytes`.
+    pub(super) fn charge_for_growth(&self, kind: Kind, bytes: usize) -> usize {
+        let holdings = self.holdings();
+        let held = holdings.held[kind].load(SeqCst);
+        holdings.charge_for(kind, held + bytes) - holdings.charge_for(kind, held)
+    }
+
+    pub(super) fn grow(&self, kind: Kind, bytes: usize, claim: Claim) -> bool {
+        let (pool, holdings) = (self.pool(), self.holdings());
+        if bytes > pool.capacity() {
+            return false;
+        }
+        loop {
+            let held = holdings.held[kind].load(SeqCst);
+            let charged = holdings.charge_for(kind, held);
+            let more = holdings.charge_for(kind, held + bytes) - charged;
+            if more > 0 && !(pool.permits(kind, charged, more, claim) && pool.take(kind, more)) {
+                return false;
+            }
+            if holdings.held[kind].compare_exchange(held, held + bytes, SeqCst, SeqCst).is_ok() {
+                break;
+            }
+            // Another thread has just dropped a grant of this account.
+            pool.give_back(kind, more);
+            pool.wake_waiters();
+        }
+        if let Some(call) = &self.call {
+            call.held[kind].fetch_add(bytes, Relaxed);
+        }
+        true
+    }
+
+    pub(super) fn shrink(&self, kind: Kind, bytes: usize) {
+        if let Some(call) = &self.call {
+            call.held[kind].fetch_sub(bytes, Relaxed);
+        }
+        let holdings = self.holdings();
+        let held = holdings.held[kind].fetch_sub(bytes, SeqCst);
+        let freed = holdings.charge_for(kind, held) - holdings.charge_for(kind, held - bytes);
+        if freed > 0 {
+            self.pool().give_back(kind, freed);
+            self.pool().wake_waiters();
+        }
+    }
+}

@@ -1,0 +1,167 @@
+//! The right to keep some bytes.
+
+use std::future::poll_fn;
+use std::task::{Context, Poll};
+
+use bytes::Bytes;
+use urd_base::coverage::RarePath;
+
+use super::account::Account;
+use super::kind::Kind;
+use super::pool::Claim;
+use super::waiters::Ticket;
+
+/// Dropping it returns its bytes to the pool. Shrinking it always succeeds.
+#[derive(Debug)]
+pub struct Grant {
+    account: Account,
+    kind: Kind,
+    bytes: usize,
+    /// Its place in the pool's queue, while it waits. Most grants never do.
+    ticket: Option<Box<Ticket>>,
+}
+
+/// More memory was asked for than anybody can get.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct TooLarge;
+
+impl Grant {
+    #[inline]
+    pub(super) fn new(account: Account, kind: Kind) -> Self {
+        Self { account, kind, bytes: 0, ticket: None }
+    }
+
+    #[inline]
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    #[inline]
+    pub fn account(&self) -> &Account {
+        &self.account
+    }
+
+    #[inline]
+    #[must_use]
+    pub fn try_resize(&mut self, bytes: usize) -> bool {
+        self.resize_as(bytes, Claim::Ordinary)
+    }
+
+    #[inline]
+    pub fn shrink_to(&mut self, bytes: usize) {
+        self.resize_as(bytes.min(self.bytes), Claim::Ordinary);
+    }
+
+    /// Resizes the grant for bytes that exist already, because one step has received or produced
+    /// them. They may exceed the room of their kind, which then holds back whoever asks next. If the
+    /// pool itself is exhausted, the account becomes [overdrawn](Account::is_overdrawn).
+    #[inline]
+    pub fn cover(&mut self, bytes: usize) {
+        if !self.resize_as(bytes, Claim::Existing) {
+            self.account.mark_overdrawn();
+        }
+    }
+
+    #[inline]
+    fn resize_as(&mut self, bytes: usize, claim: Claim) -> bool {
+        if bytes > self.bytes && !self.account.grow(self.kind, bytes - self.bytes, claim) {
+            return false;
+        }
+        if bytes < self.bytes {
+            self.account.shrink(self.kind, self.bytes - bytes);
+        }
+        self.bytes = bytes;
+        true
+    }
+
+    /// Waits until the grant has `bytes`, after the earlier calls of its connection.
+    pub async fn resize(&mut self, bytes: usize) -> Result<(), TooLarge> {
+        self.check_size(bytes)?;
+        if self.try_resize(bytes) {
+            return Ok(());
+        }
+        let account = self.account.clone();
+        let _first = account.first_waiter().lock().await;
+        let waiting = Waiting(self);
+        poll_fn(|context| waiting.0.poll_resize(context, bytes)).await
+    }
+
+    /// For a call that has found that it needs at least `needed` bytes, and has freed all but `kept`
+    /// to start again. Waits for twice as many, so that it repeats its work only a few times.
+    pub async fn resize_for_retry(&mut self, kept: usize, needed: usize) -> Result<(), TooLarge> {
+        RarePath::WorkStartedAgain.mark_test_coverage();
+        self.shrink_to(kept);
+        let bytes_max = self.account.pool().grant_bytes_max(self.kind);
+        // The limit moves a little with the number of connections.
+        self.resize((2 * needed).min(bytes_max / 16 * 15).max(needed)).await
+    }
+
+    /// After `Pending`, the grant keeps its place in the queue until it is polled again or dropped,
+    /// or until [`Grant::stop_waiting`].
+    pub fn poll_resize(
+        &mut self,
+        context: &Context<'_>,
+        bytes: usize,
+    ) -> Poll<Result<(), TooLarge>> {
+        let ticket = self.ticket.as_deref().copied();
+        let claim = ticket.map_or(Claim::Ordinary, |it| self.account.pool().claim_of(it));
+        let outcome = self.check_size(bytes);
+        if outcome.is_err() || self.resize_as(bytes, claim) {
+            self.stop_waiting();
+            return Poll::Ready(outcome);
+        }
+        RarePath::WaitForMemory.mark_test_coverage();
+        let Self { account, kind, .. } = self;
+        let more = account.charge_for_growth(*kind, bytes - self.bytes);
+        let ticket = account.pool().change_waiters(|waiters| {
+            waiters.enter(ticket, *kind, more, account.holdings(), context.waker())
+        });
+        self.ticket = Some(Box::new(ticket));
+        Poll::Pending
+    }
+
+    #[inline]
+    pub fn stop_waiting(&mut self) {
+        if let Some(ticket) = self.ticket.take() {
+            self.account.pool().change_waiters(|waiters| waiters.leave(*ticket));
+        }
+    }
+
+    fn check_size(&self, bytes: usize) -> Result<(), TooLarge> {
+        let bytes_max = self.account.pool().grant_bytes_max(self.kind).max(self.bytes);
+        if bytes <= bytes_max { Ok(()) } else { Err(TooLarge) }
+    }
+
+    /// Keeps the grant until `bytes` and all slices of the result are dropped.
+    pub fn attach(self, bytes: impl Into<Bytes>) -> Bytes {
+        Bytes::from_owner(Granted { bytes: bytes.into(), _grant: self })
+    }
+}
+
+impl Drop for Grant {
+    #[inline]
+    fn drop(&mut self) {
+        self.stop_waiting();
+        self.shrink_to(0);
+    }
+}
+
+/// Leaves the queue if a wait is cancelled.
+struct Waiting<'a>(&'a mut Grant);
+
+impl Drop for Waiting<'_> {
+    fn drop(&mut self) {
+        self.0.stop_waiting();
+    }
+}
+
+struct Granted {
+    bytes: Bytes,
+    _grant: Grant,
+}
+
+impl AsRef<[u8]> for Granted {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
+}

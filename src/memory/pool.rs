@@ -1,0 +1,221 @@
+//! The memory that all clients of a member share, and the rule by which they get it.
+
+use std::sync::atomic::Ordering::{Relaxed, SeqCst};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use super::kind::{Amounts, Kind};
+use super::waiters::{Ticket, Waiters};
+
+/// An account leaves free this many times what it holds, up to a quarter of the room.
+const LEFT_PER_HELD: usize = 4;
+/// While it is the turn of the oldest waiter, others get no more than this fraction of the room.
+const MODEST_DIVISOR: usize = 64;
+
+#[derive(Debug)]
+pub struct Pool {
+    capacity: usize,
+    /// The sum of `used`. It rises first and falls last, and never exceeds `capacity`.
+    total: AtomicUsize,
+    used: Amounts<AtomicUsize>,
+    waiters: Mutex<Waiters>,
+    /// Mirror `waiters`, so that taking and returning memory needs no lock while nobody waits.
+    waiter_count: AtomicUsize,
+    is_turn_of_oldest: Amounts<AtomicBool>,
+    refusals: AtomicU64,
+}
+
+/// Who asks for memory, which decides how much must stay free.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Claim {
+    Ordinary,
+    /// The oldest waiter, in its turn.
+    Oldest,
+    /// The bytes exist already, so they may exceed the room of their kind.
+    Existing,
+}
+
+/// Without a limit.
+impl Default for Pool {
+    fn default() -> Self {
+        Self::with_capacity(u64::MAX)
+    }
+}
+
+impl Pool {
+    pub fn new(bytes: u64) -> Arc<Self> {
+        Arc::new(Self::with_capacity(bytes))
+    }
+
+    fn with_capacity(bytes: u64) -> Self {
+        Self {
+            // The rule multiplies sizes.
+            capacity: usize::try_from(bytes).unwrap_or(usize::MAX).min(usize::MAX / 64),
+            total: AtomicUsize::new(0),
+            used: Amounts::default(),
+            waiters: Mutex::default(),
+            waiter_count: AtomicUsize::new(0),
+            is_turn_of_oldest: Amounts::default(),
+            refusals: AtomicU64::new(0),
+        }
+    }
+
+    pub fn capacity(&self) -> usize {
+        self.capacity
+    }
+
+    #[inline]
+    pub fn used(&self, kind: Kind) -> usize {
+        self.used[kind].load(SeqCst)
+    }
+
+    /// The sum of all grants.
+    #[inline]
+    pub fn total(&self) -> usize {
+        self.total.load(SeqCst)
+    }
+
+    /// What connections and lasting calls leave for requests, buffers and work.
+    #[inline]
+    pub fn for_calls(&self) -> usize {
+        self.capacity.saturating_sub(self.used(Kind::Connections) + self.used(Kind::Lasting))
+    }
+
+    /// The most that grants of `kind` may have together, given what the other kinds have now.
+    #[inline]
+    pub fn room(&self, kind: Kind) -> usize {
+        // Clients decide for how long they keep these two, so together they get 10/14 at most.
+        let beside = |other| {
+            let part = self.capacity / 14;
+            (10 * part).saturating_sub(self.used(other)).clamp(part, 9 * part)
+        };
+        match kind {
+            Kind::Connections => beside(Kind::Lasting),
+            Kind::Lasting => beside(Kind::Connections),
+            Kind::Requests => self.for_calls() / 2,
+            Kind::Buffers => self.for_calls() / 4,
+            Kind::Work => {
+                let others = self.used(Kind::Requests) + self.used(Kind::Buffers);
+                self.for_calls().saturating_sub(others)
+            }
+        }
+    }
+
+    /// The largest grant that is worth waiting for.
+    pub fn grant_bytes_max(&self, kind: Kind) -> usize {
+        // The configuration limits the size of requests, and the largest one must pass.
+        self.for_calls() / 16 * if kind == Kind::Requests { 12 } else { 7 }
+    }
+
+    /// The last bytes of the pool, which only small holders get, whatever the kind.
+    #[inline]
+    fn cushion(&self) -> usize {
+        self.for_calls() / 16
+    }
+
+    /// Whether an account that holds `held` bytes of `kind` may get `bytes` more.
+    pub(super) fn permits(&self, kind: Kind, held: usize, bytes: usize, claim: Claim) -> bool {
+        let left = LEFT_PER_HELD.saturating_mul(held + bytes);
+        let fits_pool = self.total() + bytes + left.min(self.cushion()) <= self.capacity;
+        if claim == Claim::Existing {
+            return fits_pool;
+        }
+        // A grant that is too large for the rule passes once it is nearly alone.
+        let room = self.room(kind).max(bytes + bytes / 2);
+        let must_yield = claim == Claim::Ordinary
+            && held + bytes > room / MODEST_DIVISOR
+            && self.is_turn_of_oldest[kind].load(Relaxed);
+        fits_pool && !must_yield && self.used(kind) + bytes + left.min(room / 4) <= room
+    }
+
+    /// The inverse of the rule: the most that an account with `held` bytes may get of `room`.
+    #[inline]
+    pub(super) fn available_in(&self, room: usize, kind: Kind, held: usize) -> usize {
+        let free = room.saturating_sub(self.used(kind));
+        let in_proportion = free.saturating_sub(LEFT_PER_HELD * held) / (LEFT_PER_HELD + 1);
+        let in_pool = self.capacity.saturating_sub(self.total() + self.cushion());
+        in_proportion.max(free.saturating_sub(room / 4)).min(in_pool)
+    }
+
+    #[inline]
+    pub fn is_full(&self, kind: Kind) -> bool {
+        self.used(kind) >= self.room(kind)
+    }
+
+    pub(super) fn take(&self, kind: Kind, bytes: usize) -> bool {
+        let add = |total: usize| Some(total + bytes).filter(|total| *total <= self.capacity);
+        let is_taken = self.total.fetch_update(SeqCst, SeqCst, add).is_ok();
+        if is_taken {
+            self.used[kind].fetch_add(bytes, SeqCst);
+        }
+        is_taken
+    }
+
+    pub(super) fn give_back(&self, kind: Kind, bytes: usize) {
+        self.used[kind].fetch_sub(bytes, SeqCst);
+        self.total.fetch_sub(bytes, SeqCst);
+    }
+
+    /// Call it after an account has shrunk. A waiter is counted before it looks at the pool for the
+    /// last time, so no wake-up is lost.
+    #[inline]
+    pub(super) fn wake_waiters(&self) {
+        if self.waiter_count.load(SeqCst) > 0 {
+            self.change_waiters(|_| ());
+        }
+    }
+
+    /// Afterwards wakes the next waiter of each kind whose grant would pass. That one's change
+    /// wakes the next.
+    pub(super) fn change_waiters<T>(&self, change: impl FnOnce(&mut Waiters) -> T) -> T {
+        let mut waiters = self.waiters();
+        let outcome = change(&mut waiters);
+        self.waiter_count.store(waiters.len(), SeqCst);
+        let wakers = Kind::ALL.map(|kind| {
+            self.is_turn_of_oldest[kind].store(waiters.in_turn(kind).is_some(), Relaxed);
+            waiters.next_to_wake(kind, |held, bytes, claim| self.permits(kind, held, bytes, claim))
+        });
+        drop(waiters);
+        wakers.into_iter().flatten().for_each(std::task::Waker::wake);
+        outcome
+    }
+
+    pub(super) fn waiters(&self) -> MutexGuard<'_, Waiters> {
+        self.waiters.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn claim_of(&self, ticket: Ticket) -> Claim {
+        let is_oldest = self.is_turn_of_oldest[ticket.kind].load(Relaxed)
+            && self.waiters().in_turn(ticket.kind) == Some(ticket);
+        if is_oldest { Claim::Oldest } else { Claim::Ordinary }
+    }
+
+    /// The number of grants of `kind` that wait. A connection may have more calls behind its first.
+    pub fn waiting(&self, kind: Kind) -> usize {
+        if self.waiter_count.load(Relaxed) == 0 { 0 } else { self.waiters().of(kind).count() }
+    }
+
+    /// Lets the waiters age. All shards call this periodically, and one call in each `interval`
+    /// counts. Counting ticks instead of time keeps a pause of the server from being blamed on
+    /// clients.
+    pub fn tick(&self, now: Instant, interval: Duration) {
+        self.change_waiters(|waiters| waiters.tick(now, interval));
+    }
+
+    /// Counts a request, a stream or a connection that was refused or ended for lack of memory.
+    pub fn count_refusal(&self) {
+        self.refusals.fetch_add(1, Relaxed);
+    }
+
+    pub fn refusals(&self) -> u64 {
+        self.refusals.load(Relaxed)
+    }
+}
+
+/// Each grant keeps the pool alive.
+impl Drop for Pool {
+    fn drop(&mut self) {
+        debug_assert_eq!(self.total(), 0, "invariant: all grants are returned");
+    }
+}

@@ -1,0 +1,183 @@
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::task::{Context, Poll, Wake, Waker};
+use std::time::{Duration, Instant};
+
+use super::reaper::{STALL_TICKS, Stall, choose};
+use super::*;
+
+const KIB: usize = 1024;
+const MIB: usize = 1 << 20;
+const TICK: Duration = Duration::from_secs(1);
+
+fn pool() -> Arc<Pool> {
+    Pool::new(MemoryPlan::of(128 << 20).pool)
+}
+
+/// Each grant has an account of its own.
+fn fill(pool: &Arc<Pool>, kind: Kind, bytes: usize) -> Vec<Grant> {
+    std::iter::from_fn(|| Account::new(pool, 0).try_take(kind, bytes)).collect()
+}
+
+#[derive(Default)]
+struct Flag(AtomicBool);
+
+impl Wake for Flag {
+    fn wake(self: Arc<Self>) {
+        self.0.store(true, Relaxed);
+    }
+}
+
+/// A task that is polled only after it was woken.
+struct Task {
+    grant: Grant,
+    bytes: usize,
+    is_woken: Arc<Flag>,
+}
+
+impl Task {
+    fn new(account: &Account, kind: Kind, bytes: usize) -> Self {
+        Self { grant: account.grant(kind), bytes, is_woken: Arc::new(Flag(true.into())) }
+    }
+
+    fn is_granted(&mut self) -> bool {
+        let waker = Waker::from(Arc::clone(&self.is_woken));
+        if self.is_woken.0.swap(false, Relaxed) {
+            let polled = self.grant.poll_resize(&Context::from_waker(&waker), self.bytes);
+            assert_ne!(polled, Poll::Ready(Err(TooLarge)));
+        }
+        self.grant.bytes() == self.bytes
+    }
+}
+
+#[test]
+fn a_crowd_never_blocks_a_client_that_needs_less() {
+    for kind in Kind::ALL {
+        let pool = pool();
+        let crowd = fill(&pool, kind, MIB);
+        assert!(crowd.len() >= 10 && pool.used(kind) <= pool.room(kind), "{kind:?}");
+        assert!(Account::new(&pool, 0).try_take(kind, 600 * KIB).is_some(), "{kind:?}");
+    }
+}
+
+#[test]
+fn one_connection_leaves_a_quarter() {
+    let pool = pool();
+    let greedy = Account::new(&pool, 0);
+    let _grants: Vec<_> =
+        std::iter::from_fn(|| greedy.for_call().try_take(Kind::Work, KIB)).collect();
+    assert_eq!(pool.used(Kind::Work) / MIB, 42);
+}
+
+#[test]
+fn no_kind_takes_what_the_others_need() {
+    let pool = pool();
+    let others = [Kind::Lasting, Kind::Connections, Kind::Buffers, Kind::Requests];
+    let _held = others.map(|kind| fill(&pool, kind, 8 * KIB));
+    assert!(pool.used(Kind::Connections) > 3 * MIB);
+    assert!(Account::new(&pool, 0).try_take(Kind::Work, 2 * MIB).is_some());
+}
+
+#[test]
+fn the_floor_is_always_granted_and_touches_nothing() {
+    let pool = Pool::new(64 * KIB as u64);
+    let account = Account::new(&pool, 4 * KIB);
+    let _crowd = fill(&pool, Kind::Buffers, 1);
+    let total = pool.total();
+    let _grant = account.try_take(Kind::Buffers, 4 * KIB).unwrap();
+    assert!(pool.total() == total && !account.holds_memory_for_calls());
+    assert!(account.try_take(Kind::Buffers, 1).is_none());
+}
+
+#[test]
+fn existing_bytes_that_exceed_the_pool_overdraw_the_larger_holder() {
+    let pool = pool();
+    let [greedy, modest] = [(); 2].map(|()| Account::new(&pool, 0));
+    let _held = greedy.cover(Kind::Buffers, 48 * MIB);
+    assert!(!greedy.is_overdrawn());
+    let _more = (greedy.cover(Kind::Buffers, 5 * MIB), modest.cover(Kind::Buffers, MIB));
+    assert!(greedy.is_overdrawn() && !modest.is_overdrawn());
+}
+
+#[test]
+fn the_largest_grant_passes_and_a_larger_one_fails_at_once() {
+    let pool = pool();
+    let context = &Context::from_waker(Waker::noop());
+    for kind in [Kind::Requests, Kind::Work] {
+        let mut grant = Account::new(&pool, 0).grant(kind);
+        let bytes = pool.grant_bytes_max(kind);
+        assert_eq!(grant.poll_resize(context, bytes + 1), Poll::Ready(Err(TooLarge)));
+        assert_eq!(grant.poll_resize(context, bytes), Poll::Ready(Ok(())));
+    }
+}
+
+#[test]
+fn smaller_grants_do_not_starve_a_large_one() {
+    let pool = pool();
+    let mut busy = fill(&pool, Kind::Work, MIB);
+    let mut large = Task::new(&Account::new(&pool, 0), Kind::Work, 20 * MIB);
+    let began_at = Instant::now();
+    let ticks = (1..10).find(|tick| {
+        pool.tick(began_at + *tick * TICK, TICK);
+        (0..100).any(|_| {
+            busy.pop();
+            busy.extend(fill(&pool, Kind::Work, MIB));
+            large.is_granted()
+        })
+    });
+    assert_eq!(ticks, Some(3));
+}
+
+#[test]
+fn the_reaper_ends_the_longest_stall_of_the_kind_that_somebody_has_waited_for() {
+    let pool = pool();
+    let _crowd = fill(&pool, Kind::Requests, MIB);
+    let stalls = || {
+        let stall = |holder, idle_ticks, kind| {
+            let held = Amounts::from_fn(|it| if it == kind { MIB } else { 0 });
+            Stall { holder, idle_ticks, held }
+        };
+        vec![
+            stall("brief", STALL_TICKS - 1, Kind::Requests),
+            stall("long", 10, Kind::Requests),
+            stall("longest", 20, Kind::Requests),
+            stall("other kind", 30, Kind::Work),
+        ]
+    };
+    let mut waiter = Task::new(&Account::new(&pool, 0), Kind::Requests, MIB);
+    assert!(!waiter.is_granted() && choose(&pool, stalls()).is_empty());
+    let began_at = Instant::now();
+    (0..2).for_each(|tick| pool.tick(began_at + tick * TICK, TICK));
+    assert_eq!(choose(&pool, stalls()), ["longest"]);
+}
+
+/// No wake-up is lost, the grants stay within the pool, and all bytes come back.
+#[test]
+fn all_waiters_are_served_in_any_order_of_events() {
+    for seed in 0..200 {
+        let mut random = fastrand::Rng::with_seed(seed);
+        let pool = Pool::new(MIB as u64);
+        let accounts: Vec<_> = (0..4).map(|_| Account::new(&pool, 4 * KIB)).collect();
+        let mut tasks = Vec::new();
+        for step in 0.. {
+            if step < 300 && random.bool() {
+                let kind = [Kind::Requests, Kind::Buffers, Kind::Work][random.usize(..3)];
+                let bytes = 1 + random.usize(..400 * KIB) / (1 << random.u32(..8));
+                tasks.push(Task::new(&accounts[random.usize(..4)].for_call(), kind, bytes));
+                continue;
+            }
+            while tasks.iter().any(|task| task.is_woken.0.load(Relaxed)) {
+                random.shuffle(&mut tasks);
+                tasks.iter_mut().for_each(|task| _ = task.is_granted());
+            }
+            let granted: usize = tasks.iter().map(|task| task.grant.bytes()).sum();
+            assert!(granted <= pool.total() + 4 * 4 * KIB && pool.total() <= MIB, "seed {seed}");
+            match tasks.iter_mut().position(Task::is_granted) {
+                Some(done) => drop(tasks.swap_remove(done)),
+                None if step < 300 && tasks.is_empty() => {}
+                None => break,
+            }
+        }
+        assert!(tasks.is_empty() && pool.total() == 0, "seed {seed}");
+    }
+}
