@@ -108,16 +108,23 @@ impl Pool {
         self.for_calls() / 16 * if kind == Kind::Requests { 12 } else { 7 }
     }
 
-    /// The last bytes of the pool, which only small holders get, whatever the kind.
+    /// The last bytes of the pool, which are kept for bytes that exist already.
     #[inline]
     fn cushion(&self) -> usize {
-        self.for_calls() / 16
+        self.capacity / 32
     }
 
     /// Whether an account that holds `held` bytes of `kind` may get `bytes` more.
     pub(super) fn permits(&self, kind: Kind, held: usize, bytes: usize, claim: Claim) -> bool {
         let left = LEFT_PER_HELD.saturating_mul(held + bytes);
-        let fits_pool = self.total() + bytes + left.min(self.cushion()) <= self.capacity;
+        // The rooms overlap, because they shrink as connections come. So the rule holds for the
+        // whole pool as well.
+        let left_in_pool = match (claim, kind) {
+            (Claim::Existing, _) => left.min(self.cushion()),
+            (_, Kind::Connections | Kind::Lasting) => self.cushion() + left.min(self.capacity / 8),
+            (_, _) => self.cushion() + left.min(self.cushion() / 2),
+        };
+        let fits_pool = self.total() + bytes + left_in_pool <= self.capacity;
         if claim == Claim::Existing {
             return fits_pool;
         }
@@ -134,8 +141,16 @@ impl Pool {
     pub(super) fn available_in(&self, room: usize, kind: Kind, held: usize) -> usize {
         let free = room.saturating_sub(self.used(kind));
         let in_proportion = free.saturating_sub(LEFT_PER_HELD * held) / (LEFT_PER_HELD + 1);
-        let in_pool = self.capacity.saturating_sub(self.total() + self.cushion());
+        let in_pool = self.capacity.saturating_sub(self.total() + 2 * self.cushion());
         in_proportion.max(free.saturating_sub(room / 4)).min(in_pool)
+    }
+
+    /// Whether there is memory for a new connection of `bytes` bytes. A probe may exceed the room a
+    /// little, so that it still works when clients wait.
+    pub fn admits_connection(&self, bytes: usize, is_probe: bool) -> bool {
+        let (room, cushion) = (self.room(Kind::Connections), self.cushion());
+        let (room, left) = if is_probe { (room + room / 8, cushion / 2) } else { (room, cushion) };
+        self.used(Kind::Connections) + bytes <= room && self.total() + bytes + left <= self.capacity
     }
 
     #[inline]

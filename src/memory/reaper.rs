@@ -26,11 +26,13 @@ pub struct Stall<T> {
 pub fn shortage(pool: &Pool) -> Amounts {
     let waiters = pool.waiters();
     Amounts::from_fn(|kind| {
-        // Clients get smaller parts, or are refused, before anybody waits for these two.
         let excess = match kind {
+            // Clients get smaller parts, or are refused, before anybody waits for these two.
             Kind::Buffers => pool.used(kind).saturating_sub(pool.room(kind) / 3 * 2),
             Kind::Connections => pool.used(kind).saturating_sub(pool.room(kind) / 5 * 4),
-            Kind::Lasting | Kind::Requests | Kind::Work => 0,
+            // New connections can leave these with less room than they have.
+            Kind::Requests | Kind::Work => pool.used(kind).saturating_sub(pool.room(kind) / 8 * 7),
+            Kind::Lasting => 0,
         };
         excess + waiters.overdue(kind).map(|ticket| ticket.bytes).sum::<usize>()
     })

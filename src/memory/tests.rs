@@ -75,7 +75,17 @@ fn no_kind_takes_what_the_others_need() {
     let others = [Kind::Lasting, Kind::Connections, Kind::Buffers, Kind::Requests];
     let _held = others.map(|kind| fill(&pool, kind, 8 * KIB));
     assert!(pool.used(Kind::Connections) > 3 * MIB);
-    assert!(Account::new(&pool, 0).try_take(Kind::Work, 2 * MIB).is_some());
+    assert!(Account::new(&pool, 0).try_take(Kind::Work, MIB).is_some());
+}
+
+#[test]
+fn lasting_state_that_comes_after_work_leaves_memory_for_small_responses() {
+    let pool = pool();
+    let _held = [Kind::Work, Kind::Lasting, Kind::Connections].map(|it| fill(&pool, it, 2 * KIB));
+    let account = Account::new(&pool, 0);
+    let _response = account.cover(Kind::Work, 200 * KIB);
+    assert!(!account.is_overdrawn() && pool.admits_connection(10 * KIB, true));
+    assert!(reaper::shortage(&pool)[Kind::Work] > 0);
 }
 
 #[test]
@@ -93,7 +103,7 @@ fn the_floor_is_always_granted_and_touches_nothing() {
 fn existing_bytes_that_exceed_the_pool_overdraw_the_larger_holder() {
     let pool = pool();
     let [greedy, modest] = [(); 2].map(|()| Account::new(&pool, 0));
-    let _held = greedy.cover(Kind::Buffers, 48 * MIB);
+    let _held = greedy.cover(Kind::Buffers, 50 * MIB);
     assert!(!greedy.is_overdrawn());
     let _more = (greedy.cover(Kind::Buffers, 5 * MIB), modest.cover(Kind::Buffers, MIB));
     assert!(greedy.is_overdrawn() && !modest.is_overdrawn());
@@ -132,6 +142,7 @@ fn smaller_grants_do_not_starve_a_large_one() {
 fn the_reaper_ends_the_longest_stall_of_the_kind_that_somebody_has_waited_for() {
     let pool = pool();
     let _crowd = fill(&pool, Kind::Requests, MIB);
+    assert_eq!(reaper::shortage(&pool).total(), 0);
     let stalls = || {
         let stall = |holder, idle_ticks, kind| {
             let held = Amounts::from_fn(|it| if it == kind { MIB } else { 0 });

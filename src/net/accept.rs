@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use urd_base::throttle::Throttle;
-use urd_memory::{Kind, Pool};
+use urd_memory::Pool;
 use urd_rpc::{Scope, Service};
 use urd_runtime::{self as runtime, AcceptedTcpStream};
 
@@ -42,7 +42,7 @@ pub async fn accept(
                     warn("few file descriptors are left; raise the open file limit (ulimit -n)");
                     runtime::sleep(RETRY_PAUSE).await;
                 }
-                while !has_spare_memory(scope, &memory) {
+                while !memory.admits_connection(CONNECTION_BYTES, scope == Scope::Metrics) {
                     let _shortage = Shortage::of_memory();
                     warn("the open connections use up their memory; raise --memory-limit");
                     runtime::sleep(RETRY_PAUSE).await;
@@ -55,13 +55,6 @@ pub async fn accept(
             }
         }
     }
-}
-
-/// Listeners for metrics may exceed the room a little, so that probes still work when clients wait.
-fn has_spare_memory(scope: Scope, memory: &Pool) -> bool {
-    let room = memory.room(Kind::Connections);
-    let bytes_max = if scope == Scope::Metrics { room + room / 8 } else { room };
-    memory.used(Kind::Connections) + CONNECTION_BYTES <= bytes_max
 }
 
 /// Serves the connections of `listeners` on this executor. Dropping the tasks closes the listeners.

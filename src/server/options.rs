@@ -106,6 +106,7 @@ pub fn raft_options(config: &Config, member: MemberId) -> Result<raft::DriverOpt
                 / config.heartbeat_interval.as_nanos().max(1),
         )
         .unwrap_or(u64::MAX),
+        window_bytes: memory_plan(config).log_window.min(limits::WINDOW_BYTES_MAX as u64) as usize,
         window_entries: config.snapshot_catchup_entries.min(limits::WINDOW_ENTRIES_MAX),
         catch_up: raft::CatchUpLimits {
             entries: config.snapshot_catchup_entries,

@@ -156,15 +156,18 @@ impl<N: Tasks + WatchAccess> V2WatchBody<N> {
                 published.view.v2_event_since(&self.interest, self.next_index, EVENTS_PER_SLICE);
             match v2_fail_if_damaged(&*self.node, search)?? {
                 EventSearch::Found(event) => {
-                    let json = Bytes::from(json::event(&event));
-                    if json.len() <= UNGRANTED_BYTES_MAX {
-                        return Poll::Ready(Ok((event.index, json)));
+                    if event.bytes() <= UNGRANTED_BYTES_MAX {
+                        return Poll::Ready(Ok((event.index, json::event(&event).into())));
                     }
                     let account = self.event_grant.account().clone();
-                    let bytes = json.len().min(account.pool().grant_bytes_max(Kind::Work) / 2);
+                    // Escapes can make the JSON six times as long.
+                    let bytes =
+                        (6 * event.bytes()).min(account.pool().grant_bytes_max(Kind::Work) / 2);
                     if self.event_grant.try_resize(bytes) {
-                        let grant =
+                        let json = json::event(&event);
+                        let mut grant =
                             std::mem::replace(&mut self.event_grant, account.grant(Kind::Work));
+                        grant.shrink_to(json.capacity());
                         return Poll::Ready(Ok((event.index, grant.attach(json))));
                     }
                     self.event_grant.shrink_to(0);

@@ -2,8 +2,8 @@
 //!
 //! A stream takes keep-alives while earlier ones wait for the leader, up to
 //! [`limits::KEEP_ALIVES_PER_STREAM`]. The responses have the order of the requests. If a client
-//! does not read them, its requests are not read either. Under severe memory pressure a stream takes
-//! one keep-alive at a time, as it always does in etcd.
+//! does not read them, its requests are not read either. If memory is short, a stream takes only a
+//! few keep-alives at a time.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;

@@ -39,7 +39,6 @@ pub use self::state::PreparedEntry;
 pub use self::writes::LogWriter;
 
 use urd_base::ids::{Index, MemberId, Term};
-use urd_base::limits::WINDOW_BYTES_MAX;
 use urd_store::history::TermNonce;
 use urd_store::members::{Member, Members};
 use urd_store::{EngineStatistics, Store, View};
@@ -117,7 +116,7 @@ fn replay_log<D: Disk>(
             replay::apply(store, entry.clone())?;
             replay::report_applied_entry(store, &entry, observer, false);
             // Keep the newest applied entries for lagging followers.
-            window.shrink(store.applied(), options.window_entries, WINDOW_BYTES_MAX);
+            window.shrink(store.applied(), options.window_entries, options.window_bytes);
         }
         Ok(())
     })?;

@@ -26,6 +26,8 @@ pub struct DriverOptions {
     pub request_ticks: u64,
     /// Number of applied entries to keep in memory while another member lacks them.
     pub window_entries: usize,
+    /// The most bytes of those entries.
+    pub window_bytes: usize,
     pub catch_up: CatchUpLimits,
     pub flow: Flow,
 }

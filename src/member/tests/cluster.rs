@@ -85,6 +85,7 @@ impl Node {
             force_new_cluster: false,
             start_id: 1,
             request_ticks: 50,
+            window_bytes: urd_base::limits::WINDOW_BYTES_MAX,
             window_entries: limits::WINDOW_ENTRIES_MAX,
             catch_up: crate::raft::CatchUpLimits::of_entries(limits::CATCH_UP_ENTRIES_MAX),
             flow: Flow::default(),

@@ -34,6 +34,7 @@ const RECEIVER_SILENCE_MAX: u64 = 4;
 
 pub(super) struct Retention {
     window_entries_max: usize,
+    window_bytes_max: usize,
     limits: CatchUpLimits,
     /// Followers that catch up after a snapshot, each with the index of that snapshot.
     pub(super) catching_up: BTreeMap<MemberId, Index>,
@@ -61,6 +62,7 @@ impl Retention {
     pub(super) fn new(options: &DriverOptions) -> Self {
         Self {
             window_entries_max: options.window_entries,
+            window_bytes_max: options.window_bytes,
             limits: options.catch_up,
             catching_up: BTreeMap::new(),
             receiver_active_at: 0,
@@ -145,7 +147,7 @@ impl Retention {
         window.shrink(
             applied.min(self.needed_after),
             self.window_entries_max / REPLICATED_DIVISOR,
-            limits::WINDOW_BYTES_MAX / REPLICATED_DIVISOR,
+            self.window_bytes_max / REPLICATED_DIVISOR,
         );
         if is_alone {
             window.shrink(applied, WINDOW_ENTRIES_MAX_ALONE, WINDOW_BYTES_MAX_ALONE);
@@ -154,7 +156,7 @@ impl Retention {
             // The disk may have no room for the entries after a snapshot.
             let entries_max =
                 if self.catching_up.is_empty() { self.window_entries_max } else { usize::MAX };
-            window.shrink(applied, entries_max, limits::WINDOW_BYTES_MAX);
+            window.shrink(applied, entries_max, self.window_bytes_max);
         }
     }
 }

@@ -171,6 +171,7 @@ impl Group {
             force_new_cluster: alone,
             start_id: node.starts,
             request_ticks: 50,
+            window_bytes: urd_base::limits::WINDOW_BYTES_MAX,
             window_entries: self.window_entries,
             catch_up: crate::raft::CatchUpLimits::of_entries(self.catch_up_entries),
             flow: Flow::default(),

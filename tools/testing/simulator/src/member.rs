@@ -304,6 +304,7 @@ impl SimulatedMember {
             force_new_cluster: false,
             start_id: start,
             request_ticks: settings.patience / settings.tick,
+            window_bytes: urd_base::limits::WINDOW_BYTES_MAX,
             window_entries: if self.sites.acts(Site::NoWindow) {
                 0
             } else {

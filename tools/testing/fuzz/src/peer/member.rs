@@ -69,6 +69,7 @@ impl FuzzedMember {
             force_new_cluster: false,
             start_id: 1,
             request_ticks: REQUEST_TICKS,
+            window_bytes: urd_base::limits::WINDOW_BYTES_MAX,
             window_entries: urd_base::limits::WINDOW_ENTRIES_MAX,
             catch_up: urd_member::raft::CatchUpLimits::of_entries(0),
             flow: Flow::default(),

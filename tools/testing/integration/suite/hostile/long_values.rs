@@ -132,7 +132,7 @@ async fn unread_streams_hold_no_long_bound() {
     assert!(used < LIMIT, "{:.0} MiB", process::mib(used));
 }
 
-/// Those that wait hold three quarters of the budget, and the one that goes on needs more than the rest.
+/// Each needs nearly the most that a call can get.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn sorts_that_exceed_the_budget_together_all_finish() {
     if only_urd(REASON) {

@@ -95,7 +95,7 @@ async fn clients_that_do_not_read_leave_memory_to_others() {
     let three = pb::RangeRequest { limit: 3, ..prefix_request("key/") }.encode_to_vec();
     let metric = |name: &str| http::metric(&endpoint, name);
     let limits = [metric("urd_memory_limit_bytes"), metric("urd_memory_requests_limit_bytes")];
-    assert_eq!(limits.map(|bytes| bytes as u64), [LIMIT, LIMIT / 4]);
+    assert_eq!(limits.map(|bytes| (bytes / LIMIT as f64 * 16.0).round()), [16.0, 7.0]);
     let mut stalled = Vec::new();
     let mut used = 0;
     let mut held = 0.0_f64;
@@ -110,10 +110,10 @@ async fn clients_that_do_not_read_leave_memory_to_others() {
     }
     println!("memory: {:.1} MiB, of responses {:.1}", process::mib(used), held / 1024.0 / 1024.0);
     assert!(used < LIMIT, "the member uses {:.1} MiB", process::mib(used));
-    assert!(held > limits[1] / 2.0 && held < 2.0 * limits[1], "responses have {held} bytes");
+    assert!(held > limits[1] / 16.0 && held < limits[1] / 2.0, "responses have {held} bytes");
     stalled.iter().for_each(JoinHandle::abort);
     wait_until("the memory of the connections", Duration::from_secs(30), || {
-        metric("urd_memory_requests_bytes") < limits[1] / 10.0
+        metric("urd_memory_requests_bytes") < limits[1] / 100.0
     });
     let all = client.range(prefix_request("key/")).await.expect("list all");
     assert_eq!(all.kvs.len(), KEYS);

@@ -13,6 +13,7 @@ mod logs;
 mod memory_limit;
 mod range_stream;
 mod resource_limits;
+mod slow_clients;
 mod stalled_disk;
 mod start;
 mod stop;

@@ -22,7 +22,7 @@ use crate::harness::{
     Client, Launch, Program, READY_TIMEOUT, Server, only_urd, process, subject_is_etcd,
 };
 
-/// Urd has its smallest memory limit, and so a budget of 16 MiB.
+/// Urd has its smallest memory limit, and so a pool of 28 MiB.
 fn launch() -> Launch {
     let launch = Launch::new(Program::Subject);
     if subject_is_etcd() { launch } else { launch.argument("--memory-limit=64MiB") }
@@ -123,7 +123,7 @@ async fn many_streamed_ranges_wait_on_one_connection() {
     reads.join_all().await;
 }
 
-/// Reserves 64 KiB, so that 32 of them fill what is meant for transactions.
+/// Needs a grant of 64 KiB.
 fn reading_txn(key: &str) -> pb::TxnRequest {
     let read = pb::RequestOp { request: Some(Request::RequestRange(get_request(key))) };
     pb::TxnRequest { success: vec![read; 128], ..Default::default() }
@@ -250,7 +250,7 @@ async fn unread_long_values_never_use_up_the_budget_and_others_get_theirs_whole(
     }
     let held = http::metric(&endpoint, "urd_memory_requests_bytes");
     let budget = http::metric(&endpoint, "urd_memory_requests_limit_bytes");
-    assert!(held > budget / 4.0 && held < budget, "{held} of {budget} bytes");
+    assert!(held > budget / 16.0 && held < budget / 4.0, "{held} of {budget} bytes");
 
     let leader: LeaderResponse = client.call(LEADER, name.clone()).await.expect("a leader");
     assert!(leader.kv.as_ref().is_some_and(|kv| kv.value == value));
@@ -298,7 +298,6 @@ async fn sorts_wait_for_each_other_but_not_for_snapshots_that_are_never_read() {
             .await
             .expect("put");
     }
-    // Together they take the whole budget.
     let (mut stalled, connection) = connect(&server.endpoint(), 0).await;
     tokio::spawn(connection);
     let mut unread = Vec::new();

@@ -185,6 +185,7 @@ impl MachineDirectory {
             force_new_cluster: forces,
             start_id: random,
             request_ticks: settings.patience / settings.tick,
+            window_bytes: urd_base::limits::WINDOW_BYTES_MAX,
             window_entries: settings.window_entries,
             catch_up: settings.catch_up(),
             flow: Flow { message_bytes: u64::from(settings.segment_bytes) / 32, ..Flow::default() },
