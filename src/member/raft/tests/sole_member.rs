@@ -46,6 +46,7 @@ fn options_of(start: u64) -> DriverOptions {
         force_new_cluster: false,
         start_id: start,
         request_ticks: 50,
+        window_bytes: limits::WINDOW_BYTES_MAX,
         window_entries: limits::WINDOW_ENTRIES_MAX,
         catch_up: crate::raft::CatchUpLimits::of_entries(limits::CATCH_UP_ENTRIES_MAX),
         flow: Flow::default(),
