@@ -132,17 +132,11 @@ impl<'a> KeyWriter<'a> {
         Ok(existed)
     }
 
-    /// Writes a live key again, with its value and lease. If it was created after `confirmed`, it is
-    /// deleted first, since nothing else changes a create revision.
-    pub(super) fn rewrite(&mut self, key: &[u8], confirmed: Revision) -> Checked<()> {
+    /// Puts a live key again, with its value and lease.
+    pub(super) fn rewrite(&mut self, key: &[u8]) -> Checked<()> {
         let old = self.look_up_key(key)?.1.expect("invariant: the key is live");
-        let VersionRecord { mut create_revision, mut version, lease, value } = old;
+        let VersionRecord { create_revision, version, lease, value } = old;
         let (form, bytes) = (value.form, value.read()?.stored_bytes().to_vec());
-        if create_revision > confirmed {
-            let deletion = self.take_next_change_id();
-            self.write_copied(deletion, key, None)?;
-            (create_revision, version) = (deletion.revision, 0);
-        }
         let value = StoredValue::stored(form, &bytes);
         let record = KeyRecord { create_revision, version: version + 1, lease, value };
         let change_id = self.take_next_change_id();

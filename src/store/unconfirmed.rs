@@ -5,8 +5,9 @@
 //! same revisions for other writes, and nothing tells the two cases apart.
 //!
 //! The entries are applied with their original revisions, which gives them their original outcomes
-//! and needs no clock. These revisions then count as lost, and the entry that closes the gap writes
-//! the keys again. So no live key has a revision that a client may know for another write.
+//! and needs no clock. These revisions then count as lost, and the entry that closes the gap puts
+//! the keys again. So no live key has a mod revision that a client may know for another write.
+//! Create revisions stay, because the holders of locks and their waiters rely on them.
 
 use std::collections::BTreeMap;
 
@@ -47,15 +48,15 @@ pub(super) fn rewrite_keys(
     for keys in keys_written_after(engine, confirmed)?.into_values() {
         let mut writer = KeyWriter::new(engine, &mut scratch, state.meta.revision);
         for key in keys {
-            writer.rewrite(&key, confirmed)?;
+            writer.rewrite(&key)?;
         }
         state.meta.revision = writer.revision();
     }
     Ok(())
 }
 
-/// Groups the keys by revision. A new key counts at its creation, because that orders the waiters
-/// for a lock. Only the newest versions count, since members remove the others at different times.
+/// Groups the keys by revision. Only the newest versions count, since members remove the others at
+/// different times.
 fn keys_written_after(
     engine: &Engine,
     confirmed: Revision,
@@ -63,10 +64,8 @@ fn keys_written_after(
     let mut keys = BTreeMap::<_, Vec<_>>::new();
     let mut changes = engine.changes(ChangeId::first_of(confirmed.next()))?;
     while let Some(change) = changes.try_next()? {
-        if let Some(live) = find_newest(engine, change.key)?.filter(|live| live.id == change.id) {
-            let created = live.record.create_revision;
-            let revision = if created > confirmed { created } else { live.mod_revision() };
-            keys.entry(revision).or_default().push(Bytes::copy_from_slice(change.key));
+        if find_newest(engine, change.key)?.is_some_and(|live| live.id == change.id) {
+            keys.entry(change.id.revision).or_default().push(Bytes::copy_from_slice(change.key));
         }
     }
     Ok(keys)
