@@ -148,6 +148,8 @@ pub struct HealthReport {
     #[prost(bytes, optional, tag = "20")]
     #[serde(skip)]
     pub token_probe: Option<Vec<u8>>,
+    #[prost(bool, tag = "21")]
+    pub lacks_inodes: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Message, Serialize)]

@@ -23,8 +23,6 @@ const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(60);
 /// Interval of checkpoints while the files that merges have replaced take
 /// [`WorkBounds::obsolete_bytes`].
 const OBSOLETE_INTERVAL: Duration = Duration::from_secs(5);
-/// Interval of checkpoints while the disk is full, and they may free space.
-const FULL_DISK_INTERVAL: Duration = Duration::from_secs(2);
 /// Proposals are throttled when the changes in memory exceed this multiple of the size that
 /// triggers a checkpoint.
 const THROTTLE_FACTOR: f64 = 2.5;
@@ -68,7 +66,7 @@ impl Checkpoints {
         }
     }
 
-    /// Whether a checkpoint should begin. `may_free_space` means that it could help a full disk. If
+    /// Whether a checkpoint should begin. `space_interval` applies while it could free space. If
     /// the last one found the disk full, only the time of its retry counts, so that the member
     /// notices when space is freed.
     #[inline]
@@ -77,7 +75,7 @@ impl Checkpoints {
         now: Instant,
         log_since_checkpoint: LogSize,
         sizes: &EngineStatistics,
-        may_free_space: bool,
+        space_interval: Option<Duration>,
     ) -> bool {
         let since_last_begun = now.duration_since(*self.last_begun_at.get_or_insert(now));
         // `begin` needs this cause, also for a retry, to choose the log size at which the following
@@ -91,8 +89,8 @@ impl Checkpoints {
             || sizes.unwritten_bytes >= self.bounds.heap_bytes;
         // Below the bounds, the checkpoint's most urgent use decides how soon it follows the last
         // one.
-        let interval = if may_free_space {
-            FULL_DISK_INTERVAL
+        let interval = if let Some(interval) = space_interval {
+            interval
         } else if sizes.obsolete_bytes >= self.bounds.obsolete_bytes {
             OBSOLETE_INTERVAL
         } else if log_since_checkpoint.bytes >= limits::LAST_CHECKPOINT_LOG_BYTES {
@@ -165,9 +163,9 @@ impl Checkpoints {
         self.retry_at.is_some_and(|retry_at| now < retry_at)
     }
 
-    pub(super) fn record_disk_full(&mut self, now: Instant, retries_at_once: bool) {
-        let pause = if retries_at_once { Duration::ZERO } else { limits::CHECKPOINT_RETRY };
-        self.retry_at = Some(now + pause);
+    /// Sets when a checkpoint that found the disk full is repeated.
+    pub(super) fn retry_at(&mut self, at: Instant) {
+        self.retry_at = Some(at);
     }
 }
 
@@ -181,7 +179,7 @@ mod tests {
         let mebibytes_until_next = |checkpoints: &mut Checkpoints| {
             let is_due = |mebibytes: &usize| {
                 let since = LogSize { bytes: mebibytes << 20, entries: 0 };
-                checkpoints.is_due(now, since, &EngineStatistics::default(), false)
+                checkpoints.is_due(now, since, &EngineStatistics::default(), None)
             };
             let mebibytes = (1..100).find(is_due).expect("a checkpoint");
             checkpoints.begin(now);

@@ -2,10 +2,12 @@
 //! is full.
 //!
 //! The log prepares its next segment before it needs it, and a checkpoint that finds no space is
-//! repeated later. So the member notices a full disk while the log still has free space. From then
-//! on it reports that (`/readyz`, `/metrics`, its own log). Reads continue. The
-//! [reserve](crate::reserve) lets deletions go on. Once the last segment is full, all writes are
-//! refused.
+//! repeated later. So the member notices a shortage while the log still has free space. It first
+//! *reclaims* space: writes wait while a few checkpoints trim the log and delete replaced files.
+//!
+//! Only if the shortage outlasts those is the disk full, which the member reports (`/readyz`,
+//! `/metrics`, its own log). Reads continue. The [reserve](crate::reserve) lets deletions go on.
+//! Once the last segment is full, all writes are refused.
 //!
 //! A file system that copies on write, such as btrfs or ZFS, may refuse a write into reserved
 //! space. A write to the log then waits, and is repeated until there is space. Meanwhile the member
@@ -17,12 +19,14 @@
 //! free. A compaction may shrink the snapshot instead, so it also accepts an offer now and then.
 
 use std::fmt::Display;
+use std::io;
 use std::time::{Duration, Instant};
 
 use urd_base::ids::Index;
 use urd_wal::disk::Disk;
 use urd_wal::{Log, PreparedSegment};
 
+use crate::reserve;
 use crate::space_shortage::SpaceShortage;
 use crate::waiters::MemberDriver;
 use crate::world::{MemberEvent, World};
@@ -33,19 +37,40 @@ const FULL_DISK_RETRY: Duration = Duration::from_secs(1);
 /// How long a member declines snapshots while its free space does not grow.
 const SNAPSHOT_RETRY: Duration = Duration::from_secs(60);
 
+/// The checkpoints after which a shortage counts as a full disk. Each deletes the files that merges
+/// have replaced since the one before.
+const RECLAIMING_CHECKPOINTS: u32 = 5;
+/// The least time between two of them, in which merges run and removed files release their blocks.
+pub(super) const RECLAIMING_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Why a file could not be written.
+struct Lack {
+    error: String,
+    is_of_inodes: bool,
+}
+
+impl Lack {
+    fn new(error: &dyn Display, source: &io::Error) -> Self {
+        Self { error: error.to_string(), is_of_inodes: urd_wal::lacks_inodes(source) }
+    }
+}
+
 /// Whether the log and the checkpoints find free space, and when to try again.
 #[derive(Default)]
 pub(super) struct DiskSpace {
     is_preparing_segment: bool,
     /// When to try again, if the log's next segment could not be prepared.
     retry_segment_at: Option<Instant>,
-    lacks_segment_space: bool,
+    segment_lack: Option<Lack>,
+    checkpoint_lack: Option<Lack>,
+    reserve_lack: Option<Lack>,
+    /// The checkpoints that have ended since one of those three began.
+    fruitless_checkpoints: u32,
+    is_restoring_reserve: bool,
+    is_reported_full: bool,
     log_write_waits_for_space: bool,
     /// When the log writes that found the disk full are repeated.
     repeat_writes_at: Option<Instant>,
-    checkpoint_lacked_space: bool,
-    /// The disk had no space for the reserve after the last checkpoint.
-    is_reserve_missing: bool,
     /// With the time until which snapshots are declined.
     snapshot_shortage: Option<(SpaceShortage, Instant)>,
     measures_space_at: Option<Instant>,
@@ -56,13 +81,43 @@ impl DiskSpace {
         self.is_preparing_segment
     }
 
+    fn lacks(&self) -> impl Iterator<Item = &Lack> {
+        [&self.checkpoint_lack, &self.segment_lack, &self.reserve_lack].into_iter().flatten()
+    }
+
+    pub(super) fn is_short(&self) -> bool {
+        self.lacks().next().is_some()
+    }
+
+    fn is_shortage_lasting(&self) -> bool {
+        self.fruitless_checkpoints >= RECLAIMING_CHECKPOINTS
+    }
+
+    pub(super) fn is_reclaiming(&self) -> bool {
+        self.is_short() && !self.is_shortage_lasting()
+    }
+
+    /// While space is reclaimed, the least time from the start of one checkpoint to the next.
+    pub(super) fn reclaiming_interval(&self) -> Option<Duration> {
+        self.is_reclaiming().then(|| RECLAIMING_INTERVAL * self.fruitless_checkpoints.min(1))
+    }
+
+    /// Whether it is not known yet if the disk has space for further writes.
+    pub(super) fn holds_back_writes(&self) -> bool {
+        self.is_restoring_reserve || self.is_reclaiming()
+    }
+
     pub(super) fn is_log_io_failing(&self) -> bool {
-        self.retry_segment_at.is_some() || self.log_write_waits_for_space
+        self.retry_segment_at.is_some() && !self.is_reclaiming() || self.log_write_waits_for_space
     }
 
     /// Whether the log cannot grow beyond the segments that it has.
     pub(super) fn is_log_full(&self) -> bool {
-        self.lacks_segment_space || self.log_write_waits_for_space
+        self.segment_lack.is_some() && self.is_shortage_lasting() || self.log_write_waits_for_space
+    }
+
+    pub(super) fn lacks_inodes(&self) -> bool {
+        self.is_shortage_lasting() && self.lacks().any(|lack| lack.is_of_inodes)
     }
 
     pub(super) fn log_write_waits_for_space(&self) -> bool {
@@ -84,6 +139,7 @@ impl DiskSpace {
 
     pub(super) fn record_snapshot_shortage(&mut self, now: Instant, shortage: SpaceShortage) {
         if self.snapshot_shortage.replace((shortage, now + SNAPSHOT_RETRY)).is_none() {
+            self.is_reported_full = true;
             tracing::error!(
                 "the disk is full: {shortage}; this member cannot catch up until you enlarge the \
                  volume of its data directory"
@@ -113,55 +169,97 @@ impl DiskSpace {
         shortage.free_bytes = free_bytes;
         if shortage.missing_bytes() == 0 {
             self.snapshot_shortage = None;
+            self.is_reported_full = self.is_full();
             tracing::info!("the disk has space for a snapshot");
         }
     }
 
     pub(super) fn checkpoint_lacked_space(&self) -> bool {
-        self.checkpoint_lacked_space
+        self.checkpoint_lack.is_some()
+    }
+
+    /// Whether the reserve is gone, if only until space is reclaimed.
+    pub(super) fn is_reserve_missing(&self) -> bool {
+        self.checkpoint_lack.is_some() || self.reserve_lack.is_some()
     }
 
     /// Whether more data could leave the next checkpoint without space.
     pub(super) fn lacks_reserve(&self) -> bool {
-        self.checkpoint_lacked_space || self.is_reserve_missing
+        self.is_reserve_missing() && self.is_shortage_lasting()
     }
 
-    pub(super) fn record_reserve(&mut self, has_reserve: bool) {
-        let full_error: Option<&dyn Display> =
-            if has_reserve { None } else { Some(&"no space is left for the next checkpoint") };
-        self.set_or_clear_full_flag(full_error, |space| &mut space.is_reserve_missing);
+    pub(super) fn is_restoring_reserve(&self) -> bool {
+        self.is_restoring_reserve
     }
 
-    /// Records the result of a checkpoint: the error if it found no space.
-    pub(super) fn set_checkpoint_space_error(&mut self, full_error: Option<&dyn Display>) {
-        self.set_or_clear_full_flag(full_error, |space| &mut space.checkpoint_lacked_space);
-    }
-
-    /// Sets the selected flag if there is a `full_error`, and clears it otherwise. Logs only when
-    /// [`Self::is_full`] changes.
-    fn set_or_clear_full_flag(
+    /// Creates the reserve for a store that was just opened, which has removed it.
+    pub(super) fn restore_reserve<D: Disk>(
         &mut self,
-        full_error: Option<&dyn Display>,
-        select_flag: fn(&mut Self) -> &mut bool,
+        world: &impl World<Disk = D>,
+        disk: &D,
+        bytes_in_use: u64,
     ) {
-        let was_full = self.is_full();
-        *select_flag(self) = full_error.is_some();
-        match full_error {
-            Some(error) if !was_full => tracing::error!(
+        if reserve::is_needed(bytes_in_use) && !self.is_restoring_reserve {
+            self.is_restoring_reserve = true;
+            let disk = disk.clone();
+            world.spawn(async move {
+                MemberEvent::ReserveRestored(reserve::resize(&disk, bytes_in_use).await)
+            });
+        }
+    }
+
+    pub(super) fn record_reserve(&mut self, resized: &io::Result<()>) {
+        self.is_restoring_reserve = false;
+        self.reserve_lack = resized.as_ref().err().map(|source| {
+            Lack::new(&format_args!("no space is left for the next checkpoint: {source}"), source)
+        });
+        self.report_change(None);
+    }
+
+    /// Records the end of a checkpoint, with its error if it found no space. Call
+    /// [`Self::record_reserve`] next.
+    pub(super) fn record_checkpoint(&mut self, full_error: Option<(&dyn Display, &io::Error)>) {
+        if self.is_reclaiming() {
+            self.fruitless_checkpoints += 1;
+        }
+        self.checkpoint_lack = full_error.map(|(error, source)| Lack::new(error, source));
+        if full_error.is_none() {
+            self.retry_segment_at = None;
+        }
+    }
+
+    /// Ends a shortage whose causes are gone, and logs a change of [`Self::is_full`].
+    fn report_change(&mut self, log_write_error: Option<&str>) {
+        if !self.is_short() {
+            self.fruitless_checkpoints = 0;
+        }
+        let is_full = self.is_full();
+        if std::mem::replace(&mut self.is_reported_full, is_full) == is_full {
+            return;
+        }
+        if !is_full {
+            tracing::info!("the disk has space again");
+        } else if let Some(Lack { error, .. }) = self.lacks().find(|lack| lack.is_of_inodes) {
+            tracing::error!(
+                "the disk is full: {error}; delete other programs' files on that volume, or give it \
+                 more inodes"
+            );
+        } else if let Some(error) = log_write_error.or(self.lacks().next().map(|it| &*it.error)) {
+            tracing::error!(
                 "the disk is full: {error}; free some space, or delete keys and compact (not on a \
                  standby, which would delete them at its source)"
-            ),
-            None if was_full && !self.is_full() => tracing::info!("the disk has space again"),
-            _ => {}
+            );
         }
     }
 
     /// Starts to prepare the next segment of the log, if it needs one. It leaves space for the
-    /// next checkpoint, without which no file could be deleted.
+    /// next checkpoint, without which no file could be deleted. That checkpoint still grows by the
+    /// entries in the new segment, so a shortage begins `margin_bytes` earlier.
     pub(super) fn prepare_segment<W: World>(
         &mut self,
         world: &W,
         driver: &mut MemberDriver<W::Disk>,
+        margin_bytes: u64,
     ) {
         if self.is_preparing_segment || self.retry_segment_at.is_some_and(|at| world.now() < at) {
             return;
@@ -169,7 +267,9 @@ impl DiskSpace {
         self.retry_segment_at = None;
         let Some(preparation) = driver.log().prepare() else { return };
         let sizes = driver.statistics();
-        let preparation = preparation.leaving_free(sizes.unwritten_bytes + sizes.flushing_bytes);
+        let margin_bytes = if self.fruitless_checkpoints == 0 { margin_bytes } else { 0 };
+        let preparation =
+            preparation.leaving_free(sizes.unwritten_bytes + sizes.flushing_bytes + margin_bytes);
         self.is_preparing_segment = true;
         world.spawn(async move { MemberEvent::SegmentPrepared(preparation.run().await) });
     }
@@ -183,12 +283,16 @@ impl DiskSpace {
         assert!(self.is_preparing_segment, "invariant: one segment is prepared at a time");
         self.is_preparing_segment = false;
         let Err(error) = log.finish_preparation(prepared) else {
-            self.set_or_clear_full_flag(None, |it| &mut it.lacks_segment_space);
-            return;
+            self.segment_lack = None;
+            return self.report_change(None);
         };
         self.retry_segment_at = Some(world.now() + FULL_DISK_RETRY);
         if error.is_full() {
-            self.set_or_clear_full_flag(Some(&error), |it| &mut it.lacks_segment_space);
+            self.segment_lack = Some(Lack::new(&error, &error.source));
+            if self.is_reclaiming() {
+                self.retry_segment_at = Some(world.now() + RECLAIMING_INTERVAL / 4);
+            }
+            self.report_change(None);
         } else {
             tracing::warn!("cannot prepare the next log segment, retrying: {error}");
         }
@@ -197,9 +301,8 @@ impl DiskSpace {
     /// Records whether log writes wait for free space, and repeats them at intervals.
     pub(super) fn retry_waiting_writes(&mut self, now: Instant, log: &mut Log<impl Disk>) {
         let error = log.waits_for_space();
-        self.set_or_clear_full_flag(error.as_ref().map(|it| it as &dyn Display), |it| {
-            &mut it.log_write_waits_for_space
-        });
+        self.log_write_waits_for_space = error.is_some();
+        self.report_change(error.as_deref());
         if error.is_none() {
             self.repeat_writes_at = None;
         } else if self.repeat_writes_at.is_none_or(|at| at <= now) {

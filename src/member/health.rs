@@ -98,7 +98,9 @@ impl Health {
                 && self.serving.may_serve()
                 && driver.node().can_read()
                 && !delays_clients,
-            lacks_reserve: upkeep.lacks_reserve(driver),
+            // After a restart of all members, the first to serve must not count on the others.
+            lacks_reserve: upkeep.lacks_reserve(driver)
+                || is_starting && upkeep.space.is_reserve_missing(),
             is_starting,
             declines_snapshots: upkeep.space.declines_snapshots(world.now()),
             disk: driver.disks().state(),

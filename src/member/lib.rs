@@ -230,6 +230,7 @@ impl<W: World> Member<W> {
             settings,
             driver,
         };
+        member.upkeep.restore_reserve(&member.world, &member.driver);
         // A member that was removed before this start runs only until its peers know of the
         // removal.
         if member.driver.node().is_leaving() {
@@ -254,10 +255,11 @@ impl<W: World> Member<W> {
                 self.upkeep.space.finish_segment_preparation(world, driver.log(), prepared)
             }
             MemberEvent::JobDone(done) => self.upkeep.finish_job(world, driver, *done)?,
-            MemberEvent::CheckpointDone { done, has_reserve } => {
+            MemberEvent::CheckpointDone { done, reserve } => {
                 self.upkeep.finish_job(world, driver, *done)?;
-                self.upkeep.space.record_reserve(has_reserve);
+                self.upkeep.space.record_reserve(&reserve);
             }
+            MemberEvent::ReserveRestored(reserve) => self.upkeep.space.record_reserve(&reserve),
             MemberEvent::SnapshotArrived(arrived) => self.snapshots.queue_arrived(arrived),
             MemberEvent::SnapshotLackedSpace(shortage) => {
                 self.upkeep.space.record_snapshot_shortage(world.now(), shortage);
@@ -267,6 +269,7 @@ impl<W: World> Member<W> {
             MemberEvent::SnapshotInstalled(installed) => {
                 let installed = installed.map_err(MemberFailure::Install)?;
                 self.snapshots.finish_install(world, driver, *installed)?;
+                self.upkeep.restore_reserve(world, driver);
             }
             MemberEvent::SnapshotDiscarded => {
                 // Raft did not want the received snapshot. Its sender gets this error.

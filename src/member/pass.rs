@@ -210,7 +210,7 @@ impl<W: World> Member<W> {
     /// partly applied, installs a snapshot or starts the engine's jobs.
     fn start_background_work(&mut self, next_pass: &mut NextPass) -> Result<(), MemberFailure> {
         let Self { world, driver, upkeep, .. } = self;
-        upkeep.space.prepare_segment(world, driver);
+        upkeep.space.prepare_segment(world, driver, self.settings.bounds.log_bytes as u64 / 2);
         while let Some(read) = driver.next_log_read() {
             world.spawn(async move { MemberEvent::LogRead(read.await) });
         }
@@ -373,7 +373,9 @@ impl<W: World> Member<W> {
                 && view.members().has_majority(|id| self.world.has_conflict_with(id)),
             startup_index: self.driver.startup_index(),
             applied: view.applied(),
-            is_prepared: self.health.serving.may_serve() || self.world.is_prepared(&view),
+            // Clients must not queue writes that a full disk would have refused.
+            is_prepared: self.health.serving.may_serve()
+                || !self.upkeep.space.holds_back_writes() && self.world.is_prepared(&view),
             supersession: self.world.supersession(),
         });
         let published = Published {
@@ -385,6 +387,7 @@ impl<W: World> Member<W> {
             last_index: self.driver.node().last_index(),
             sizes: self.driver.statistics(),
             is_disk_full: self.upkeep.space.is_full(),
+            lacks_inodes: self.upkeep.space.lacks_inodes(),
             missing_snapshot_bytes: self.upkeep.space.missing_snapshot_bytes(),
             refuses_growth: self.health.refuses_growth,
             awaits_checkpoint: self.health.is_out_of_memory,

@@ -1,7 +1,7 @@
 //! Queues the messages of other members, and decides which of them a pass handles.
 //!
 //! Appends are stepped in the order in which they arrived, as far as the log has space for their
-//! entries. The others wait for the next segment, for a checkpoint that frees memory, or until this
+//! entries. The others wait for the next segment, for a checkpoint that frees memory or space, or until this
 //! member has applied more of the committed ones. If too many wait, further ones are dropped, and
 //! the leader sends them again. Other messages do not wait for them: a follower with a slow disk
 //! still responds to heartbeats and votes.
@@ -93,8 +93,9 @@ impl PeerEvents {
                 // even if memory is full: the leader serves no reads before its first entry is
                 // committed.
                 let has_requests = message.entries.iter().any(|entry| !entry.context.is_empty());
-                let lacks_memory = has_requests && upkeep.is_memory_full(driver);
-                if has_space && !is_pass_full && !driver.is_apply_lagging() && !lacks_memory {
+                let awaits_checkpoint = has_requests
+                    && (upkeep.is_memory_full(driver) || upkeep.space.holds_back_writes());
+                if has_space && !is_pass_full && !driver.is_apply_lagging() && !awaits_checkpoint {
                     self.appended_entries = pass_entries;
                     self.appended_bytes = pass_bytes;
                     return Some(event);

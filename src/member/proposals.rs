@@ -154,7 +154,9 @@ impl Proposals {
         // below.
         let log_waits_for_space = upkeep.space.log_write_waits_for_space();
         if !log_waits_for_space
-            && (!is_due || self.must_pause_for_checkpoints(world.now(), settings, driver, upkeep))
+            && (!is_due
+                || upkeep.space.holds_back_writes()
+                || self.must_pause_for_checkpoints(world.now(), settings, driver, upkeep))
         {
             return ProposalAttempt::Postponed;
         }

@@ -21,6 +21,8 @@ pub struct Published {
     /// Whether the disk has no free space for the log, the next checkpoint or a snapshot. With a
     /// full log, this member rejects writes.
     pub is_disk_full: bool,
+    /// Whether the disk is full because it has no inodes left.
+    pub lacks_inodes: bool,
     /// The further disk space that this member needs to receive a snapshot, or 0.
     pub missing_snapshot_bytes: u64,
     /// Whether requests that add data are refused, because the disks of too many voters are full.
@@ -53,6 +55,7 @@ impl Published {
             serving,
             sizes,
             is_disk_full,
+            lacks_inodes,
             missing_snapshot_bytes,
             refuses_growth,
             awaits_checkpoint,
@@ -69,6 +72,7 @@ impl Published {
             && *serving == other.serving
             && *sizes == other.sizes
             && *is_disk_full == other.is_disk_full
+            && *lacks_inodes == other.lacks_inodes
             && *missing_snapshot_bytes == other.missing_snapshot_bytes
             && *refuses_growth == other.refuses_growth
             && *awaits_checkpoint == other.awaits_checkpoint
@@ -90,6 +94,7 @@ impl Published {
             serving: ServingState::default(),
             sizes: store.statistics(),
             is_disk_full: false,
+            lacks_inodes: false,
             missing_snapshot_bytes: 0,
             refuses_growth: false,
             awaits_checkpoint: false,

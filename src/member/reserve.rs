@@ -2,7 +2,7 @@
 //!
 //! Only a checkpoint deletes the files of compacted data, and it has to write files first. So the
 //! member holds a file that has no contents, and removes it when a checkpoint finds no space. Each
-//! complete checkpoint tries to bring it back. While a majority lacks its reserve, requests that
+//! start and each complete checkpoint try to bring it back. While a majority lacks its reserve, requests that
 //! add data are refused, and all others go on.
 
 use std::io;
@@ -18,25 +18,40 @@ const BYTES_MAX: u64 = 128 << 20;
 /// little.
 const STEP_BYTES: u64 = 8 << 20;
 
-/// Sizes the reserve, or removes it if `checkpoint` found no space. Returns whether the member has
-/// its reserve, or is too small to need one.
-pub(super) async fn adjust(disk: &impl Disk, checkpoint: &JobResult, bytes_in_use: u64) -> bool {
-    let reserve_bytes = bytes_in_use.min(BYTES_MAX) / STEP_BYTES * STEP_BYTES;
-    let is_disk_full = checkpoint.has_found_no_space();
-    if is_disk_full || reserve_bytes == 0 {
+pub(super) fn is_needed(bytes_in_use: u64) -> bool {
+    bytes_in_use >= STEP_BYTES
+}
+
+/// Sizes the reserve, or removes it if `checkpoint` found no space. Fails as [`resize`] does.
+pub(super) async fn adjust(
+    disk: &impl Disk,
+    checkpoint: &JobResult,
+    bytes_in_use: u64,
+) -> io::Result<()> {
+    if checkpoint.has_found_no_space() {
         remove_reserve(disk).await;
-        return !is_disk_full;
+        return Err(io::ErrorKind::StorageFull.into());
     }
-    let Err(error) = allocate_reserve(disk, reserve_bytes).await else { return true };
+    resize(disk, bytes_in_use).await
+}
+
+/// Fails if the store needs a reserve, and the disk has no space for it.
+pub(super) async fn resize(disk: &impl Disk, bytes_in_use: u64) -> io::Result<()> {
+    if !is_needed(bytes_in_use) {
+        remove_reserve(disk).await;
+        return Ok(());
+    }
+    let reserve_bytes = bytes_in_use.min(BYTES_MAX) / STEP_BYTES * STEP_BYTES;
+    let Err(error) = allocate_reserve(disk, reserve_bytes).await else { return Ok(()) };
     remove_reserve(disk).await;
     // Other errors say nothing about space, and are reported by the next checkpoint if they last.
-    !urd_wal::is_full(&error)
+    if urd_wal::is_full(&error) { Err(error) } else { Ok(()) }
 }
 
 async fn allocate_reserve(disk: &impl Disk, bytes: u64) -> io::Result<()> {
     let file = disk.open_cached(RESERVE_FILE).await?;
-    file.allocate(bytes).await?;
-    // `allocate` does not shrink a larger file.
+    // Deletions need a log too, so the reserve must not take the space of its next segment.
+    file.allocate(bytes + STEP_BYTES).await?;
     file.truncate(bytes).await?;
     file.close().await
 }

@@ -205,7 +205,7 @@ pub async fn receive<D: Disk>(
 impl ReceiveError {
     async fn of(error: EngineError, disk: &impl Disk, index: Index, total_bytes: u64) -> Self {
         match error {
-            EngineError::Full { .. } => {
+            EngineError::Full { source, .. } if !urd_wal::lacks_inodes(&source) => {
                 Self::NoSpace(SpaceShortage::measure(disk, index, total_bytes).await)
             }
             other => Self::Other(other.to_string()),

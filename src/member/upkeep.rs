@@ -12,7 +12,7 @@ use urd_wal::disk::Disk;
 
 use crate::checkpoints::{Checkpoints, THROTTLE_PAUSE_MAX};
 use crate::defragmentation::{DefragmentationRequests, DefragmentationStatus, Defragmenter};
-use crate::disk_space::DiskSpace;
+use crate::disk_space::{DiskSpace, RECLAIMING_INTERVAL};
 use crate::failure::MemberFailure;
 use crate::quota::QuotaWatch;
 use crate::raft::LogSize;
@@ -21,6 +21,8 @@ use crate::settings::MemberSettings;
 use crate::waiters::MemberDriver;
 use crate::world::{Measurement, MemberEvent, World};
 
+/// Interval of checkpoints while the disk is full, and they may free space.
+const FULL_DISK_INTERVAL: Duration = Duration::from_secs(2);
 /// Interval at which a compaction checks again whether watchers still need the changes that it
 /// removes.
 const WATCHERS_RECHECK_INTERVAL: Duration = Duration::from_millis(1);
@@ -92,10 +94,19 @@ impl<D: Disk> MemberUpkeep<D> {
             || self.space.is_log_full() && self.checkpoints.is_large(&driver.statistics())
     }
 
+    pub(super) fn restore_reserve(
+        &mut self,
+        world: &impl World<Disk = D>,
+        driver: &MemberDriver<D>,
+    ) {
+        self.space.restore_reserve(world, &self.disk, driver.statistics().bytes_in_use);
+    }
+
     /// The log that is kept for lagging members gives way to anything else that needs its space.
     pub(super) fn limit_retention(&self, world: &impl World, driver: &mut MemberDriver<D>) {
         let merge_lacks_space = self.merges_paused_until.is_some_and(|until| world.now() < until);
-        let report = driver.limit_retention(self.space.is_full() || merge_lacks_space);
+        let lacks_space = self.space.is_full() || self.space.is_short() || merge_lacks_space;
+        let report = driver.limit_retention(lacks_space);
         for member in &report.overrun {
             tracing::warn!(
                 %member,
@@ -118,6 +129,7 @@ impl<D: Disk> MemberUpkeep<D> {
         let are_urgent = engine.has_jobs()
             && (is_stopping
                 || self.space.is_full()
+                || self.space.is_short()
                 || driver.published().has_alarm(AlarmType::Nospace)
                 || self.quota.is_nearly_used() && driver.store().pending_compaction().is_some()
                 || engine.is_defragmenting()
@@ -172,8 +184,8 @@ impl<D: Disk> MemberUpkeep<D> {
                 self.checkpoints.begin(now);
                 world.spawn(async move {
                     let result = Box::new(job.run(&disk).await);
-                    let has_reserve = reserve::adjust(&disk, &result, bytes_in_use).await;
-                    MemberEvent::CheckpointDone { done: result, has_reserve }
+                    let reserve = reserve::adjust(&disk, &result, bytes_in_use).await;
+                    MemberEvent::CheckpointDone { done: result, reserve }
                 });
                 return;
             }
@@ -194,17 +206,23 @@ impl<D: Disk> MemberUpkeep<D> {
         log_since_checkpoint: LogSize,
         sizes: &EngineStatistics,
     ) -> bool {
+        // A checkpoint ends by resizing the same file.
+        if self.space.is_restoring_reserve() {
+            return false;
+        }
         // A checkpoint frees log segments, and restores the reserve.
         let may_free_space = self.space.lacks_reserve()
             || self.space.is_log_full() && log_since_checkpoint.entries > 0;
+        let space_interval =
+            self.space.reclaiming_interval().or(may_free_space.then_some(FULL_DISK_INTERVAL));
         self.wants_checkpoint
-            || self.checkpoints.is_due(now, log_since_checkpoint, sizes, may_free_space)
+            || self.checkpoints.is_due(now, log_since_checkpoint, sizes, space_interval)
     }
 
     /// Whether the engine may begin to merge or rewrite files, which takes free disk space.
     fn may_merge(&self, now: Instant, sizes: &EngineStatistics) -> bool {
         // Without a reserve, a checkpoint must first delete the files that the last merge replaced.
-        let waits_for_checkpoint = self.space.lacks_reserve() && sizes.obsolete_bytes > 0;
+        let waits_for_checkpoint = self.space.is_reserve_missing() && sizes.obsolete_bytes > 0;
         !waits_for_checkpoint && self.merges_paused_until.is_none_or(|until| now >= until)
     }
 
@@ -222,7 +240,7 @@ impl<D: Disk> MemberUpkeep<D> {
         match driver.finish_job(result) {
             Ok(_) if kind == JobKind::Checkpoint => {
                 world.measure(Measurement::Checkpoint(self.checkpoints.time_since_last_begun(now)));
-                self.space.set_checkpoint_space_error(None);
+                self.space.record_checkpoint(None);
             }
             Ok(statistics) if kind == JobKind::Compaction => {
                 let starts =
@@ -239,14 +257,21 @@ impl<D: Disk> MemberUpkeep<D> {
                 });
             }
             Ok(_) | Err(EngineError::Canceled) => {}
-            Err(full @ EngineError::Full { .. }) => {
+            Err(ref full @ EngineError::Full { ref source, .. }) => {
                 if kind == JobKind::Checkpoint {
-                    // The first failure has released the reserve, so another attempt follows at
-                    // once.
                     let is_first_failure = !self.space.checkpoint_lacked_space();
                     RarePath::CheckpointOnFullDisk.mark_test_coverage();
-                    self.space.set_checkpoint_space_error(Some(&full));
-                    self.checkpoints.record_disk_full(now, is_first_failure);
+                    self.space.record_checkpoint(Some((full, source)));
+                    // The first failure has released the reserve, so another attempt follows at
+                    // once.
+                    let pause = if is_first_failure {
+                        Duration::ZERO
+                    } else if self.space.is_reclaiming() {
+                        RECLAIMING_INTERVAL
+                    } else {
+                        limits::CHECKPOINT_RETRY
+                    };
+                    self.checkpoints.retry_at(now + pause);
                 } else {
                     tracing::warn!("not enough disk space to merge files, retrying later: {full}");
                     RarePath::MergeOnFullDisk.mark_test_coverage();

@@ -113,11 +113,12 @@ pub enum MemberEvent<D: Disk> {
     SegmentPrepared(PreparedSegment<D>),
     /// A background job of the storage engine other than a checkpoint has ended.
     JobDone(Box<urd_engine::JobResult>),
-    /// A checkpoint has ended. `has_reserve` is whether the disk still has space for the next one.
+    /// A checkpoint has ended. `reserve` is an error if the disk has no space for the next one.
     CheckpointDone {
         done: Box<urd_engine::JobResult>,
-        has_reserve: bool,
+        reserve: std::io::Result<()>,
     },
+    ReserveRestored(std::io::Result<()>),
     SnapshotArrived(Box<ArrivedSnapshot<D>>),
     SnapshotLackedSpace(SpaceShortage),
     /// The free bytes on the store's disk.

@@ -50,7 +50,7 @@ pub enum OpenError {
     #[error(transparent)]
     LostEnd(#[from] LostEnd),
     /// The disk has no space for the first segment.
-    #[error("{file}: no space for a log segment of {bytes} bytes: free some space")]
+    #[error("{file}: no space for a log segment of {bytes} bytes: {source}; free some space")]
     Full { file: String, bytes: u32, source: io::Error },
     #[error(transparent)]
     Io(#[from] LogFileError),
@@ -182,4 +182,14 @@ pub(crate) fn file_error<D: ReadDisk>(
 /// Whether an error means that the disk, or the quota of the user, is full.
 pub fn is_full(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
+}
+
+/// Replaces the kernel's error, which is the same as for a lack of bytes.
+#[derive(Debug, thiserror::Error)]
+#[error("no inodes are left on the volume (see `df -i`)")]
+pub(crate) struct NoInodes;
+
+/// Whether an error means that the disk is full because it can hold no further file.
+pub fn lacks_inodes(error: &io::Error) -> bool {
+    error.get_ref().is_some_and(|source| source.is::<NoInodes>())
 }

@@ -83,7 +83,7 @@ mod writer;
 
 pub use error::{
     AppendError, CheckError, CloseError, LogDamage, LogFileError, LostEnd, OpenError, ReadError,
-    WriteError, is_full,
+    WriteError, is_full, lacks_inodes,
 };
 pub use format::{HARD_STATE_BYTES_MAX, LogPosition, SegmentId};
 pub use known_end::KnownEnd;

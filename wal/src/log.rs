@@ -55,8 +55,10 @@ const OVERHEAD_BYTES_MAX: usize =
 /// The next segment gets its zeros while `1 / FILL_PACE` of the current one is used. Zeros at the
 /// disk's full speed would delay the appends, on all members at once.
 const FILL_PACE: u64 = 2;
-/// A disk with free space for fewer full segments than this gets no segments of medium size.
-const GROWTH_FREE_SEGMENTS_MIN: u64 = 4;
+/// Space is scarce on a disk with room for fewer full segments than this.
+const AMPLE_FREE_SEGMENTS: u64 = 4;
+/// While space is scarce, a new segment takes at most `1 / SCARCE_SPACE_DIVISOR` of it.
+const SCARCE_SPACE_DIVISOR: u64 = 8;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Recovered {
@@ -491,6 +493,9 @@ impl<D: Disk> Log<D> {
     /// already or none is needed. Run it, and pass its result to [`Log::finish_preparation`].
     /// Cheap: call this after every append, trim and finished job.
     pub fn prepare(&mut self) -> Option<PrepareSegment<D>> {
+        if self.is_space_scarce() {
+            self.retained.released.append(&mut self.files.spares);
+        }
         let next_needs_work = match &self.files.filling {
             Some(filling) => filling.filled_bytes < self.fill_target(filling.header.bytes),
             None => !self.is_next_ready_for(self.files.awaited_bytes.get()),
@@ -534,16 +539,33 @@ impl<D: Disk> Log<D> {
         })
     }
 
+    fn is_space_scarce(&self) -> bool {
+        self.retained.free_bytes < AMPLE_FREE_SEGMENTS * u64::from(self.options.segment_bytes)
+    }
+
     /// The size for a new segment. It is the full size, and so that of the spares, once an earlier
-    /// segment has had it. On a nearly full disk the log takes its space at once, since growing
-    /// later would take the space that the owner has counted on for its other files.
+    /// segment has had it. While space is scarce, segments are small and not reused, so that the
+    /// log holds little more than its entries, and leaves the rest to the owner's other files.
     fn next_bytes(&self) -> u32 {
         let SegmentHeader { bytes, block_bytes, .. } = self.tail().header;
-        let grown = self.options.bytes_after(bytes, block_bytes);
-        let fits = self.files.awaited_bytes.get() <= options::write_bytes_max(grown, block_bytes);
+        let is_scarce = self.is_space_scarce();
+        let mut next_bytes = if is_scarce {
+            self.options.opening_bytes(block_bytes)
+        } else {
+            self.options.bytes_after(bytes, block_bytes)
+        };
         let full_bytes = self.options.segment_bytes;
-        let has_room = self.retained.free_bytes >= GROWTH_FREE_SEGMENTS_MIN * u64::from(full_bytes);
-        if fits && has_room { grown } else { full_bytes }
+        while next_bytes < full_bytes {
+            let fits =
+                self.files.awaited_bytes.get() <= options::write_bytes_max(next_bytes, block_bytes);
+            let may_double = is_scarce
+                && 2 * u64::from(next_bytes) <= self.retained.free_bytes / SCARCE_SPACE_DIVISOR;
+            if fits && !may_double {
+                return next_bytes;
+            }
+            next_bytes = if is_scarce { 2 * next_bytes } else { full_bytes };
+        }
+        full_bytes
     }
 
     /// Whether the next segment is ready, and takes a write of `bytes`.

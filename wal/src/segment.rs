@@ -319,7 +319,7 @@ pub struct PrepareSegment<D: Disk> {
     pub(crate) outgrown: Vec<ReadySegment<D::File>>,
     /// Trimmed segments to recycle or remove, oldest first.
     pub(crate) to_recycle: Vec<Trimmed>,
-    /// Retained segments that are no longer needed. Each is a spare once `to_recycle` is empty.
+    /// Retained segments and spares that are no longer needed. Each is a spare once `to_recycle` is empty.
     pub(crate) released: Vec<SegmentId>,
     /// Files outside the log that are kept for reuse as segments. This process created them all,
     /// with `segment_bytes` each.
@@ -354,8 +354,10 @@ impl<D: Disk> PrepareSegment<D> {
 
     /// Run this on a background task queue.
     pub async fn run(mut self) -> PreparedSegment<D> {
-        let measures_space =
-            self.measures_space || matches!(self.next, Some(NextSegment::Planned(_)));
+        let measures_space = self.measures_space
+            || !self.to_recycle.is_empty()
+            || !self.released.is_empty()
+            || matches!(self.next, Some(NextSegment::Planned(_)));
         let error = self.run_steps().await.err();
         let Self { disk, next, spares, to_recycle, released, .. } = self;
         let free_bytes = if measures_space { Some(disk.free_bytes().await) } else { None };

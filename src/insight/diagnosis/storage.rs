@@ -72,18 +72,26 @@ fn full_disks(facts: &Facts) -> Option<Finding> {
             )
         });
     let mut reasons: Vec<_> = shortages.collect();
-    if reasons.len() < facts.reports().filter(|(_, it)| it.is_disk_full).count().max(1) {
+    let without_inodes: Vec<_> = facts.health().filter(|(_, it)| it.lacks_inodes).collect();
+    for (id, _) in &without_inodes {
+        reasons.push(format!("the volume of {} has no inodes left for new files", facts.name(*id)));
+    }
+    let full_count = facts.reports().filter(|(_, it)| it.is_disk_full).count().max(1);
+    if reasons.len() < full_count {
         reasons.push("there is no space for the log, the next checkpoint or a snapshot".to_owned());
     }
+    let show_usage = if without_inodes.is_empty() { "df -h" } else { "df -i; df -h" };
     let finding = Check::FullDisk
         .finds(format!("The disk of {names} is full"))
         .down_if(is_down)
         .because(reasons)
         .because(is_down.then_some("no majority has space, so requests that add data fail"))
-        .run("On that host, find the volume of --data-dir or --wal-dir", "df -h")
+        .run("On that host, find the volume of --data-dir or --wal-dir", show_usage)
         .advise("Enlarge it, or delete other files on it, but none of Urd's. No restart is needed");
     Some(if facts.is_migrating {
         finding.advise(FORWARDS_DELETIONS)
+    } else if without_inodes.len() >= full_count {
+        finding
     } else {
         finding.run("If Urd's own data fills it, see what you can delete or compact", "urdctl du")
     })

@@ -64,9 +64,13 @@ impl Node {
     /// Starts member `id` of a new cluster with the members 1 to `count`. It has not run a pass
     /// yet.
     pub(super) fn new(id: u64, count: u64) -> Self {
+        Self::on(MemoryDisk::new(4096), SEGMENT_BYTES, id, count)
+    }
+
+    /// Like [`Node::new`], but continues with the checkpoint on `disk`, if it has one.
+    pub(super) fn on(disk: MemoryDisk, segment_bytes: u32, id: u64, count: u64) -> Self {
         let own = MemberId(id);
-        let disk = MemoryDisk::new(4096);
-        let options = LogOptions { segment_bytes: SEGMENT_BYTES, salt: 1 };
+        let options = LogOptions { segment_bytes, salt: 1 };
         let (log, recovered) = block_on(Log::open(disk.clone(), options)).unwrap();
         let initial_member = |id| etcdserverpb::Member {
             id,
@@ -76,7 +80,9 @@ impl Node {
         };
         let initial_members: Vec<_> = (1..=count).map(initial_member).collect();
         let mut store = Store::open(block_on(urd_engine::open(&disk)).unwrap()).unwrap();
-        store.bootstrap(&initial_members).unwrap();
+        if store.members().is_empty() {
+            store.bootstrap(&initial_members).unwrap();
+        }
         let options = DriverOptions {
             member: own,
             election_ticks: 10,
@@ -130,6 +136,14 @@ impl Node {
     pub(super) fn advance(&mut self, time: Duration) {
         self.world().now.set(self.world().now() + time);
         self.work();
+    }
+
+    /// Like [`Node::advance`], in the steps of a heartbeat.
+    pub(super) fn run_for(&mut self, time: Duration) {
+        let step = ELECTION_TIMEOUT / 10;
+        for _ in 0..time.as_millis() / step.as_millis() {
+            self.advance(step);
+        }
     }
 }
 

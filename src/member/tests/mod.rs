@@ -1,6 +1,7 @@
 //! Single rules of whole members. The simulator runs them together, with faults.
 
 mod cluster;
+mod disk_space;
 mod failover;
 mod world;
 
@@ -111,23 +112,9 @@ fn an_append_without_space_delays_later_ones_unless_the_disk_is_full() {
     assert_eq!(first_stepped(&mut node), None, "both wait for the log");
     let mut node = Node::new(2, 3);
     node.disk.set_capacity(0);
+    assert_eq!(first_stepped(&mut node), None, "both wait while space is reclaimed");
+    node.run_for(2 * ELECTION_TIMEOUT);
     assert_eq!(first_stepped(&mut node), Some(2), "no segment will come, so the first is dropped");
-}
-
-#[test]
-fn puts_stop_before_they_fill_the_last_segment_beside_a_slow_checkpoint() {
-    let mut node = Node::new(1, 1);
-    node.disk.set_capacity(0);
-    node.work();
-    let bounds = crate::WorkBounds { log_bytes: 20_000, ..Default::default() };
-    node.member.upkeep.checkpoints = crate::checkpoints::Checkpoints::new(u64::MAX, bounds, 1);
-    node.world().holds_jobs.set(true);
-    let put = PutRequest { key: "key".into(), value: vec![0; 15_000].into(), ..Default::default() };
-    let refuses_after = [1, 2].map(|_| {
-        node.propose(&Command::Put(put.clone()));
-        node.member.health.refuses_growth
-    });
-    assert_eq!(refuses_after, [false, true]);
 }
 
 #[test]

@@ -201,6 +201,7 @@ fn health_report(shared: &MemberShared) -> HealthReport {
         source_fault: shared.migration.source_fault(Instant::now()).map(Into::into),
         archive_needs_name: metrics.archive.needs_name.load(Relaxed),
         missing_snapshot_bytes: published.missing_snapshot_bytes,
+        lacks_inodes: published.lacks_inodes,
         symptoms: metrics.symptoms(),
         connections: Some(ConnectionsReport {
             clients: metrics.client_connections(),

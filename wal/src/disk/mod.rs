@@ -36,6 +36,8 @@ use std::path::{Path, PathBuf};
 
 use urd_base::files;
 
+use crate::error::NoInodes;
+
 /// A file as a directory lists it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DirectoryEntry {
@@ -168,6 +170,18 @@ pub fn make_directory(path: &Path) -> io::Result<()> {
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(()),
         synced => synced,
     }
+}
+
+/// Opens a file. If it cannot be created for lack of inodes, the error says so.
+fn open(options: &fs::OpenOptions, path: &Path) -> io::Result<fs::File> {
+    // A file system that allocates inodes on demand, such as btrfs, reports a total of 0.
+    let has_no_inodes = || {
+        rustix::fs::statvfs(files::parent(path)).is_ok_and(|it| it.f_files > 0 && it.f_favail == 0)
+    };
+    options.open(path).map_err(|error| match error.kind() {
+        kind @ io::ErrorKind::StorageFull if has_no_inodes() => io::Error::new(kind, NoInodes),
+        _ => error,
+    })
 }
 
 /// Free bytes in a directory's file system. Practically unlimited if the file system does not

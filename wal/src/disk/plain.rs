@@ -34,7 +34,7 @@ impl PlainDisk {
     }
 
     fn open_file(&self, name: &str, options: &mut OpenOptions) -> io::Result<PlainFile> {
-        options.write(true).mode(0o600).open(self.path.join(name)).map(PlainFile)
+        super::open(options.write(true).mode(0o600), &self.path.join(name)).map(PlainFile)
     }
 }
 

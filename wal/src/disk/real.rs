@@ -101,7 +101,7 @@ impl<T: Threads> RealDisk<T> {
         let path = self.shared.path.join(name);
         let mut options = OpenOptions::new();
         options.write(true).mode(0o600).custom_flags(flags);
-        let file = Arc::new(self.shared.threads.run(move || options.open(path)).await?);
+        let file = Arc::new(self.shared.threads.run(move || super::open(&options, &path)).await?);
         Ok(RealFile { file, disk: self.clone() })
     }
 

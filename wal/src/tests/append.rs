@@ -415,8 +415,8 @@ fn a_start_writes_few_zeros_and_a_large_append_still_gets_a_segment() {
 }
 
 #[test]
-fn the_log_takes_its_space_at_once_on_a_nearly_full_disk() {
-    for (capacity, next_bytes) in [(64 << 20, 2 << 20), (24 << 20, 8 << 20)] {
+fn segments_shrink_with_the_free_space() {
+    for (capacity, next_bytes) in [(64 << 20, 2 << 20), (12 << 20, 1 << 20), (4 << 20, 512 << 10)] {
         let disk = MemoryDisk::new(BLOCK);
         disk.set_capacity(capacity);
         let options = LogOptions { segment_bytes: 8 << 20, ..options() };
@@ -431,7 +431,7 @@ fn the_log_takes_its_space_at_once_on_a_nearly_full_disk() {
 #[test]
 fn a_new_segment_leaves_the_space_that_the_owner_needs() {
     let disk = MemoryDisk::new(BLOCK);
-    disk.set_capacity(10 << 20);
+    disk.set_capacity(5 << 19);
     let options = LogOptions { segment_bytes: 8 << 20, ..options() };
     let (mut log, _) = block_on(Log::open(disk.clone(), options)).expect("opens");
     let mut prepare_leaving = |bytes| {

@@ -48,13 +48,13 @@ fn a_full_disk_refuses_entries_and_still_takes_hard_states() {
     // An incomplete segment does not keep the disk full.
     assert!(!disk.names().iter().any(|name| name.ends_with(".fill")));
 
-    // Trimming frees space without growing the files.
+    // Trimming frees space.
     log.trim_prefix(last - 20);
     prepare(&mut log);
     assert!(log.has_space(700));
     append(&mut log, last + 1, last + 2, 0, 700);
     check(&log);
-    assert_eq!(disk.names().len(), 4, "{:?}", disk.names());
+    assert_eq!(disk.names().len(), 3, "a full disk keeps no spare: {:?}", disk.names());
 }
 
 /// A short write is what a full btrfs does first.

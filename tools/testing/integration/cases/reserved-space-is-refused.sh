@@ -4,7 +4,7 @@
 [ -n "$HAS_MOUNTS" ] || HAS_MOUNTS=1 exec unshare --mount bash "$0"
 URD_TEST_MEMORY= . "$(dirname "$0")/preamble.sh"
 
-mkdir "$T/data" && mount -t tmpfs -o size=100m,mode=700 none "$T/data" || untried "cannot mount a tmpfs"
+mkdir "$T/data" && mount -t tmpfs -o size=160m,mode=700 none "$T/data" || untried "cannot mount a tmpfs"
 trap 'umount -l "$T/data"; cleanup' EXIT
 shows() { curl -s "http://127.0.0.1:$C/metrics" | grep -qx "$1"; }
 has_next_segment() { find "$T/data" -name '*.fill' -size +8M | grep -q .; }

@@ -154,6 +154,7 @@ impl Process {
             serving: ServingState::default(),
             sizes: driver.statistics(),
             is_disk_full: false,
+            lacks_inodes: false,
             missing_snapshot_bytes: 0,
             refuses_growth: false,
             awaits_checkpoint: false,

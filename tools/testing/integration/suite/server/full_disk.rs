@@ -41,18 +41,30 @@ async fn a_failed_checkpoint_frees_its_space() {
     fill_and_restart(true).await;
 }
 
-/// Fills the first segment, and waits until the log has the space of a full one. Otherwise the server
-/// would release a part of it when the disk is filled.
-async fn outgrow_small_segments(client: &mut Client, data: &Path) {
+/// Writes enough for a checkpoint that needs more than [`FREE_BYTES`].
+async fn put_ten_values(client: &mut Client) {
     for number in 0..10 {
         let put = put_request(&format!("key/{number}"), &incompressible(VALUE_BYTES));
         client.put(put).await.expect("put");
     }
-    wait_until("the log's next segment", READY_TIMEOUT, || {
-        let file = |suffix| data.join(format!("member/wal/{:016x}.{suffix}", 3)).metadata();
-        let found = file("segment").or_else(|_| file("fill"));
-        found.is_ok_and(|found| found.len() == u64::from(urd_base::limits::SEGMENT_BYTES))
-    });
+}
+
+#[tokio::test]
+#[ignore = "needs root and loop devices"]
+async fn a_lack_of_inodes_is_named() {
+    if only_urd("it ends when its log cannot grow") {
+        return;
+    }
+    let directory = scratch_directory();
+    let Some(disk) = small_disk(directory.path(), DISK_BYTES) else { return };
+    let server = start(&disk.path().join("data"));
+    let mut client = Client::connect(&server.endpoint()).await;
+    let create = |number: &u32| std::fs::File::create(disk.path().join(number.to_string())).is_ok();
+    assert!((0..1_000_000).take_while(create).count() < 1_000_000);
+    put_until_refused(&mut client).await;
+    assert_logged("no inodes are left on the volume", || server.log());
+    let diagnosis = http::get(&server.endpoint(), "/diagnosis").expect("an answer");
+    assert!(diagnosis.body.contains("df -i"), "{diagnosis:?}");
 }
 
 /// Without a restart, and with too few entries for another checkpoint.
@@ -67,10 +79,13 @@ async fn a_disk_is_reported_full_only_while_it_is() {
     let data = disk.path().join("data");
     let server = start(&data);
     let mut client = Client::connect(&server.endpoint()).await;
-    outgrow_small_segments(&mut client, &data).await;
+    put_ten_values(&mut client).await;
     disk::fill(disk.path(), FREE_BYTES).expect("fill the disk");
     let refused = client.defragment(pb::DefragmentRequest {}).await;
     assert_eq!(refused.expect_err("a defragmentation without space").message(), FULL);
+    wait_until("the disk to count as full", READY_TIMEOUT, || {
+        http::metric(&server.endpoint(), "urd_disk_full") == 1.0
+    });
     assert_told(&server, true);
     let status = client.status(pb::StatusRequest::default()).await.expect("status");
     assert!(status.errors.iter().any(|error| error == FULL), "{status:?}");
@@ -140,7 +155,7 @@ async fn fill_and_restart(has_full_segment: bool) {
     let mut client = Client::connect(&server.endpoint()).await;
     client.put(put_request("before", b"the disk was full")).await.expect("put");
     if has_full_segment {
-        outgrow_small_segments(&mut client, &data).await;
+        put_ten_values(&mut client).await;
     }
     disk::fill(disk.path(), FREE_BYTES).expect("fill the disk");
     let acknowledged = put_until_refused(&mut client).await;
