@@ -218,6 +218,15 @@ impl EngineReader {
         self.keys.continue_count(progress, from, to, until, budget_entries)
     }
 
+    /// The number of table records in `from..to`.
+    pub fn count_records(&self, from: &[u8], to: &[u8]) -> Checked<u64> {
+        self.tables.count(from, Some(to))
+    }
+
+    pub fn table_records(&self) -> u64 {
+        self.tables.live_keys
+    }
+
     pub fn live_keys(&self) -> u64 {
         self.keys.live_keys
     }

@@ -6,13 +6,13 @@
 //! | flags | disk | reached_voters u32 |
 //!
 //! flags: 1 stopping, 2 lacks space, 4 serving, 8 lacks its reserve, 16 starting,
-//!        32 declines snapshots
+//!        32 declines snapshots, 64 has no memory for more leases
 //! disk: 0 fast, 1 slow, 2 stuck
 //! ```
 //!
 //! `reached_voters` is little-endian. Further flags and bytes are ignored, so that a later release
-//! can add some. A condition only guides transfers, campaigns, snapshots, clients and the clock of
-//! leases. No vote and no commit depends on it.
+//! can add some. A condition only guides transfers, campaigns, snapshots, clients, and the clock and
+//! grants of leases. No vote and no commit depends on it.
 
 use bytes::{Buf, BufMut};
 
@@ -22,6 +22,7 @@ const SERVING: u8 = 4;
 const LACKS_RESERVE: u8 = 8;
 const STARTING: u8 = 16;
 const DECLINES_SNAPSHOTS: u8 = 32;
+const HAS_LEASES_MAX: u8 = 64;
 
 /// How promptly a member's log writes complete.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -47,6 +48,8 @@ pub struct Condition {
     pub is_starting: bool,
     /// The last snapshot did not fit on the member's disk.
     pub declines_snapshots: bool,
+    /// As a leader, the member would have no memory for further leases.
+    pub has_leases_max: bool,
     pub disk: DiskState,
     /// The number of voters that the member exchanges pings with, itself included.
     pub reached_voters: u32,
@@ -59,7 +62,8 @@ impl Condition {
             | (u8::from(self.is_serving) * SERVING)
             | (u8::from(self.lacks_reserve) * LACKS_RESERVE)
             | (u8::from(self.is_starting) * STARTING)
-            | (u8::from(self.declines_snapshots) * DECLINES_SNAPSHOTS);
+            | (u8::from(self.declines_snapshots) * DECLINES_SNAPSHOTS)
+            | (u8::from(self.has_leases_max) * HAS_LEASES_MAX);
         out.put_u8(flags);
         out.put_u8(self.disk as u8);
         out.put_u32_le(self.reached_voters);
@@ -81,6 +85,7 @@ impl Condition {
             lacks_reserve: flags & LACKS_RESERVE != 0,
             is_starting: flags & STARTING != 0,
             declines_snapshots: flags & DECLINES_SNAPSHOTS != 0,
+            has_leases_max: flags & HAS_LEASES_MAX != 0,
             disk,
             reached_voters: bytes.try_get_u32_le().ok()?,
         })
@@ -118,7 +123,7 @@ mod tests {
 
     #[test]
     fn only_a_whole_condition_is_decoded() {
-        for flags in 0..64 {
+        for flags in 0..128 {
             for disk in [DiskState::Fast, DiskState::Slow, DiskState::Stuck] {
                 let condition = Condition {
                     is_stopping: flags & 1 != 0,
@@ -127,6 +132,7 @@ mod tests {
                     lacks_reserve: flags & 8 != 0,
                     is_starting: flags & 16 != 0,
                     declines_snapshots: flags & 32 != 0,
+                    has_leases_max: flags & 64 != 0,
                     disk,
                     reached_voters: 5,
                 };

@@ -11,6 +11,7 @@ use urd_store::members::Members;
 use urd_wal::disk::Disk;
 
 use crate::condition::{Condition, DiskState};
+use crate::leases;
 use crate::raft::{PeerSurvey, ReachedPeer};
 use crate::serving::ServingState;
 use crate::settings::MemberSettings;
@@ -41,6 +42,8 @@ pub(super) struct Health {
     should_shed_ticks: u32,
     /// Too few voters have their reserve of space for a majority that can take deletions.
     pub(super) refuses_growth: bool,
+    /// A voter could not time further leases if it became the leader.
+    pub(super) refuses_leases: bool,
     /// Enough voters admit clients for the [time of leases](crate::lessor) to run.
     pub(super) can_renew_leases: bool,
 }
@@ -77,6 +80,11 @@ impl Health {
         // committed.
         self.refuses_growth =
             reached_without_reserve > 0 && reached_voters - reached_without_reserve <= voters / 2;
+        let has_leases_max = leases::are_at_limit(settings, driver);
+        self.refuses_leases = reached().any(|id| match survey.reached.get(&id) {
+            Some(peer) => peer.condition.is_some_and(|it| it.has_leases_max),
+            None => has_leases_max,
+        });
         let Condition { is_stopping, .. } = self.condition;
         let is_starting = !self.serving.may_serve();
         let is_closed = |id: &MemberId| match survey.reached.get(id) {
@@ -103,6 +111,7 @@ impl Health {
                 || is_starting && upkeep.space.is_reserve_missing(),
             is_starting,
             declines_snapshots: upkeep.space.declines_snapshots(world.now()),
+            has_leases_max,
             disk: driver.disks().state(),
             reached_voters,
         };

@@ -10,6 +10,13 @@ pub enum LeaseRequest {
     Remaining(LeaseId),
 }
 
+impl LeaseRequest {
+    pub(crate) fn id(self) -> LeaseId {
+        let (Self::Renew(id) | Self::Remaining(id)) = self;
+        id
+    }
+}
+
 /// The lease's TTL in seconds: the full one for `Renew`, the remaining one for `Remaining`. `None`
 /// if the lease does not exist. It is negative if an alarm keeps an expired lease from being revoked.
 pub type LeaseResponse = Result<Option<i64>, Unavailable>;

@@ -12,11 +12,12 @@ use urd_store::lease::LeaseChange;
 use urd_wal::disk::Disk;
 
 use crate::lease_request::{LeaseRequest, LeaseResponse};
-use crate::lessor::Lessor;
+use crate::lessor::{BYTES_PER_LEASE, Lessor};
 use crate::peer_request::PeerResponse;
 use crate::prefetch::Prefetch;
 use crate::proposals::Proposals;
 use crate::raft::RaftNode;
+use crate::settings::MemberSettings;
 use crate::waiters::{BatchOwner, MemberDriver, RequestKey, Ticket};
 use crate::world::{Measurement, ShardResponse, World};
 
@@ -51,6 +52,12 @@ pub(super) struct LeaseService {
 #[must_use]
 pub fn timeout_error(has_leader: bool) -> Unavailable {
     if has_leader { Unavailable::TimedOut } else { Unavailable::NoLeader }
+}
+
+/// Whether the store's leases would take all the memory that this member has for them as a leader.
+pub(super) fn are_at_limit(settings: &MemberSettings, driver: &MemberDriver<impl Disk>) -> bool {
+    // The next grant reads the same table, and reports any damage.
+    driver.store().has_leases(settings.bounds.lease_bytes / BYTES_PER_LEASE).unwrap_or(false)
 }
 
 impl LeaseService {
@@ -119,7 +126,7 @@ impl LeaseService {
     ) -> Checked<bool> {
         let now = world.now();
         self.lessor.obey_alarms(driver.published());
-        let has_more_timers = self.lessor.fire_due_timers(now);
+        self.lessor.fire_due_timers(now);
         // While another thread prefetches the expired leases' pages, nothing is queued. Its end
         // wakes the member, which calls this again.
         if self.lessor.wants_to_propose(now)
@@ -132,7 +139,7 @@ impl LeaseService {
         {
             proposals.push(now, BatchOwner::Lessor(driver.node().term()), batch);
         }
-        Ok(has_more_timers)
+        Ok(self.lessor.has_due_timers(now))
     }
 
     /// Starts the lessor once this member leads, or passes the applied `changes` to a running one.

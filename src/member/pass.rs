@@ -10,7 +10,9 @@ use urd_store::{Checked, CommandOutcome};
 
 use crate::Member;
 use crate::applied::PassResults;
+use crate::condition::Condition;
 use crate::failure::MemberFailure;
+use crate::leases;
 use crate::peer_request::{PeerRequest, PeerResponse};
 use crate::proposals::ProposalAttempt;
 use crate::published::Published;
@@ -66,8 +68,12 @@ impl<W: World> Member<W> {
         self.reads.request_index(&self.world, &self.settings, &mut self.driver);
         self.queue_own_proposals(&mut next_pass)?;
         self.replicate(&mut results, &mut next_pass)?;
-        // Large puts could fill the log before the next tick.
-        if self.upkeep.lacks_reserve(&self.driver) != self.health.condition.lacks_reserve {
+        // Large puts could fill the log before the next tick, and grants the memory for leases.
+        let Condition { lacks_reserve, has_leases_max, .. } = self.health.condition;
+        if self.upkeep.lacks_reserve(&self.driver) != lacks_reserve
+            || !results.lease_changes.is_empty()
+                && leases::are_at_limit(&self.settings, &self.driver) != has_leases_max
+        {
             self.update_condition();
         }
         self.publish();
@@ -193,6 +199,10 @@ impl<W: World> Member<W> {
             self.fail_batches(dropped, Unavailable::LeaderFailed);
         }
         self.respond_to_waiters(results, published_at, apply_time);
+        if self.leases.lessor.is_loading() {
+            self.leases.lessor.load(self.world.now(), self.driver.published())?;
+            next_pass.is_now = true;
+        }
         self.leases.respond(&self.world);
         let commit_notices = self.commit_notices.take_due(self.world.now());
         if !commit_notices.is_empty() {
@@ -390,6 +400,7 @@ impl<W: World> Member<W> {
             lacks_inodes: self.upkeep.space.lacks_inodes(),
             missing_snapshot_bytes: self.upkeep.space.missing_snapshot_bytes(),
             refuses_growth: self.health.refuses_growth,
+            refuses_leases: self.health.refuses_leases,
             awaits_checkpoint: self.health.is_out_of_memory,
             is_disk_stalled: self.driver.disks().is_stalled(),
             slow_disks: self.driver.disks().slow().clone(),

@@ -27,6 +27,8 @@ pub struct Published {
     pub missing_snapshot_bytes: u64,
     /// Whether requests that add data are refused, because the disks of too many voters are full.
     pub refuses_growth: bool,
+    /// Whether grants are refused, because a voter has no memory for further leases.
+    pub refuses_leases: bool,
     /// Whether this member rejects writes until a checkpoint has freed memory.
     pub awaits_checkpoint: bool,
     /// Whether a write to the log has taken a whole tick. A page that is not in memory may then
@@ -58,6 +60,7 @@ impl Published {
             lacks_inodes,
             missing_snapshot_bytes,
             refuses_growth,
+            refuses_leases,
             awaits_checkpoint,
             is_disk_stalled,
             slow_disks,
@@ -75,6 +78,7 @@ impl Published {
             && *lacks_inodes == other.lacks_inodes
             && *missing_snapshot_bytes == other.missing_snapshot_bytes
             && *refuses_growth == other.refuses_growth
+            && *refuses_leases == other.refuses_leases
             && *awaits_checkpoint == other.awaits_checkpoint
             && *is_disk_stalled == other.is_disk_stalled
             && *slow_disks == other.slow_disks
@@ -97,6 +101,7 @@ impl Published {
             lacks_inodes: false,
             missing_snapshot_bytes: 0,
             refuses_growth: false,
+            refuses_leases: false,
             awaits_checkpoint: false,
             is_disk_stalled: false,
             slow_disks: Arc::default(),

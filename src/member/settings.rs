@@ -73,6 +73,9 @@ pub struct WorkBounds {
     /// A checkpoint begins once the store's changes that are not in its files yet take this much
     /// memory.
     pub heap_bytes: u64,
+    /// The memory in which a leader times the leases. The cluster grants no more than fit on each
+    /// of its voters.
+    pub lease_bytes: u64,
     /// For a raft entry of at least this size, another thread [decodes it and looks up its
     /// keys](crate::prefetch) in advance.
     pub prepared_bytes: usize,
@@ -94,6 +97,7 @@ impl Default for WorkBounds {
             entry_requests: limits::BATCH_REQUESTS_MAX,
             apply_work: limits::APPLY_WORK_PER_PASS,
             heap_bytes: limits::CHECKPOINT_HEAP_BYTES,
+            lease_bytes: u64::MAX,
             prepared_bytes: 8 << 10,
             log_bytes: 24 << 20,
             obsolete_bytes: 1 << 20,

@@ -109,6 +109,10 @@ pub(super) fn find_as_of(
     Ok(find(reader, id)?.filter(|lease| lease.granted <= as_of))
 }
 
+pub(super) fn count(reader: &EngineReader) -> Checked<u64> {
+    reader.count_records(keys::LEASES_BEGIN, keys::LEASES_END)
+}
+
 pub(super) fn insert(engine: &mut Engine, id: LeaseId, lease: &Lease) -> Checked<()> {
     engine.insert(&keys::lease(id), &lease.encode())
 }
@@ -147,6 +151,10 @@ impl<'a> AttachedKeys<'a> {
 impl View {
     pub fn lease(&self, id: LeaseId) -> Checked<Option<Lease>> {
         find(self.snapshot(), id)
+    }
+
+    pub fn lease_count(&self) -> Checked<u64> {
+        count(self.snapshot())
     }
 
     /// Calls `visit` for up to `leases_max` leases, from `from` on, sorted by id. Returns the next

@@ -22,7 +22,7 @@ use super::failure::separate_damage;
 use super::fault::StoreFault;
 use super::gaps::Gaps;
 use super::keys::{META_KEY, V2_NUMBERS_KEY};
-use super::lease::LeaseChange;
+use super::lease::{self, LeaseChange};
 use super::look_ups::LookUps;
 use super::members::Members;
 use super::meta::{NOT_COMPACTED, StoreMeta};
@@ -277,6 +277,12 @@ impl Store {
     /// sets its timers by them.
     pub fn lease_changes(&self) -> &[LeaseChange] {
         &self.lease_changes
+    }
+
+    /// Whether there are at least `count` leases, published or not.
+    #[inline]
+    pub fn has_leases(&self, count: u64) -> Checked<bool> {
+        Ok(self.engine.table_records() >= count && lease::count(&self.engine)? >= count)
     }
 
     /// The revision of the last compaction, if the engine has yet to remove the old versions of

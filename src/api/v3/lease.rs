@@ -14,7 +14,7 @@ use urd_proto::etcdserverpb::{
 };
 use urd_rpc::encoded::Encoded;
 use urd_rpc::reply::{Reply, callback_for};
-use urd_rpc::status::Status;
+use urd_rpc::status::{Code, Status};
 use urd_store::command::CommandKind;
 use urd_store::lease::Lease;
 use urd_store::{View, validate};
@@ -31,6 +31,7 @@ use crate::quota;
 const NO_TTL: i64 = -1;
 /// Leases for whose keys `LeaseLeases` checks the read permission before the shard does other work.
 const LEASES_PER_CHECK: usize = 1024;
+const TOO_MANY_LEASES: &str = "etcdserver: too many leases for the memory limit of a member; revoke some, attach several keys to one lease, or raise the limit on all members";
 
 /// `LeaseGrant`. As in etcd, a TTL below the minimum is raised to it, and the member chooses the id
 /// if the request has none.
@@ -41,6 +42,9 @@ pub fn grant<N: LeaderAccess>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Repl
     };
     if quota::is_exceeded(node, quota::LEASE_COST) {
         return quota::refuse(node, reply);
+    }
+    if node.published().refuses_leases {
+        return reply.fail(Status::new(Code::ResourceExhausted, TOO_MANY_LEASES));
     }
     request.ttl = request.ttl.max(node.state().limits.lease_ttl_min);
     if LeaseId(request.id) == Lease::NONE {

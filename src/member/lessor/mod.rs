@@ -30,6 +30,9 @@
 //! - An entry is about the leases *as of* the index that was applied when it was proposed. It does
 //!   not affect a lease that was revoked and granted again with the same ID meanwhile.
 //!
+//! The leader reads a bounded number of leases from the store in each pass, and at once those that a
+//! request names. A lease's time begins when it is read.
+//!
 //! So a lease may live longer after a crash: by the time since its last checkpoint, and the time
 //! without a leader. (etcd adds an election timeout.)
 //!
@@ -57,10 +60,12 @@
 //! here must not get the lock too.
 
 mod clock;
+mod lease;
+mod table;
 #[cfg(test)]
 mod tests;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 
 use urd_base::error::Unavailable;
@@ -68,10 +73,13 @@ use urd_base::ids::{LeaseId, Term};
 use urd_base::limits;
 use urd_proto::etcdserverpb::{AlarmType, LeaseCheckpoint};
 use urd_store::command::{BatchBuilder, Command, LeaseCheckpoints, LeaseExpiry};
-use urd_store::lease::LeaseChange;
+use urd_store::lease::{Lease, LeaseChange};
 use urd_store::{Checked, View};
 
-use self::clock::LeaseClock;
+use self::clock::{LeaseClock, LeaseTime};
+use self::lease::{LeaseState, StoredTtl, TimedLease, Timer};
+pub(crate) use self::table::BYTES_PER_LEASE;
+use self::table::{CHUNK_LEASES_MAX, LeaseTable};
 use crate::lease_request::{LeaseRequest, LeaseResponse};
 
 /// Minimum time between two checkpoints of one lease's remaining TTL. A tenth of the TTL if that is
@@ -80,7 +88,9 @@ const LEASE_CHECKPOINT_INTERVAL: Duration = Duration::from_secs(5);
 /// Limit of lease checkpoints in a second, on average. With many leases, each one is checkpointed
 /// less often.
 const LEASE_CHECKPOINTS_PER_SECOND: usize = 5000;
-const LEASE_TIMERS_PER_PASS: usize = 4096;
+/// The leases that a pass loads, or examines for one purpose. Timers also wait while their queue
+/// has this many leases.
+const LEASES_PER_PASS: usize = 4096;
 /// Timers fire at multiples of this time, so that their leases share an entry. A lease may expire
 /// this much too late, plus the time until the next pass; never too early.
 const TIMER_RESOLUTION: Duration = Duration::from_millis(100);
@@ -89,53 +99,13 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// TTL.
 const CLEARING_WAIT: Duration = Duration::from_millis(250);
 
-/// Whether the store has a checkpoint of a lease. One that is only proposed counts too.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum StoredTtl {
-    /// No checkpoint, so a new leader gives the lease its whole TTL.
-    Full,
-    /// A new leader gives the lease only the checkpoint's remaining TTL.
-    Partial,
-    /// The lease was renewed, and an entry that clears its checkpoint is proposed.
-    Clearing,
-}
-
-#[derive(Debug)]
-struct TimedLease {
-    ttl: Duration,
-    expires_at: Instant,
-    stored_ttl: StoredTtl,
-    /// The least TTL that a new leader would give the lease, whichever of the proposed checkpoints
-    /// it finds.
-    assured_ttl: Duration,
-    /// Whether a renewal has waited in vain for the stored TTL to be cleared. Further ones do not
-    /// wait.
-    is_clearing_late: bool,
-    was_renewed: bool,
-    /// When the lease expires or its next checkpoint is due. `None` if it has expired or is held.
-    timer_at: Option<Instant>,
-    /// Whether the lease is held.
-    etcd_may_renew: bool,
-}
-
-impl TimedLease {
-    /// A lease without a timer, for which the store has `time_left` of its `ttl`.
-    fn new(time: Instant, ttl: Duration, time_left: Duration, stored_ttl: StoredTtl) -> Self {
-        Self {
-            ttl,
-            expires_at: time + time_left,
-            stored_ttl,
-            assured_ttl: time_left,
-            is_clearing_late: false,
-            was_renewed: false,
-            timer_at: None,
-            etcd_may_renew: false,
-        }
-    }
-
-    fn has_expired(&self, time: Instant) -> bool {
-        self.expires_at <= time && !self.etcd_may_renew
-    }
+/// How far a new leader has read the store's leases.
+#[derive(Clone, Copy, Debug)]
+struct Loading {
+    next_id: LeaseId,
+    lease_count: usize,
+    /// Whether the hold has ended meanwhile, so that any further lease may have been held.
+    restarts_ttls: bool,
 }
 
 /// Revokes the leases in `expired`, and clears the checkpoints of those in `cleared`.
@@ -154,10 +124,12 @@ pub(crate) struct Lessor<A> {
     /// not run.
     term: Option<Term>,
     clock: LeaseClock,
-    /// The time from which ticks are counted.
-    tick_origin: Instant,
-    timers: BTreeSet<(Instant, LeaseId)>,
-    leases: BTreeMap<LeaseId, TimedLease>,
+    leases: LeaseTable,
+    loading: Option<Loading>,
+    /// Requests for leases that may not be loaded yet.
+    awaiting_load: Vec<(A, LeaseRequest)>,
+    /// The next lease to queue for [`Self::checkpoint_all`].
+    next_to_checkpoint: Option<LeaseId>,
     to_revoke: VecDeque<LeaseId>,
     is_revoking_paused: bool,
     checkpoints_to_clear: VecDeque<LeaseId>,
@@ -180,10 +152,11 @@ impl<A> Lessor<A> {
         Self {
             writes_checkpoints,
             term: None,
-            clock: LeaseClock::default(),
-            tick_origin: now,
-            timers: BTreeSet::new(),
-            leases: BTreeMap::new(),
+            clock: LeaseClock::new(now),
+            leases: LeaseTable::new(),
+            loading: None,
+            awaiting_load: Vec::new(),
+            next_to_checkpoint: None,
             to_revoke: VecDeque::new(),
             is_revoking_paused: false,
             checkpoints_to_clear: VecDeque::new(),
@@ -207,42 +180,79 @@ impl<A> Lessor<A> {
         self.term == Some(term)
     }
 
-    /// Starts timers for all leases of `view`, because this member leads in `term`. Does nothing
-    /// until an entry of `term` is applied: entries of earlier leaders may still change leases.
+    /// Begins to load the leases of `view`, because this member leads in `term`. Does nothing until
+    /// an entry of `term` is applied: entries of earlier leaders may still change leases.
     pub(crate) fn promote(&mut self, now: Instant, term: Term, view: &View) -> Checked<()> {
-        let time = self.clock.at(now);
         if view.term() < term {
             return Ok(());
         }
         self.demote(now);
         self.term = Some(term);
-        view.for_each_lease(LeaseId(i64::MIN), usize::MAX, |id, lease| {
-            let time_left = seconds(lease.seconds_left());
-            // 0 means that there is no checkpoint.
-            let stored_ttl =
-                if lease.remaining == 0 { StoredTtl::Full } else { StoredTtl::Partial };
-            let ttl = seconds(lease.ttl);
-            let etcd_may_renew = view.lease_hold().is_some_and(|hold| hold.covers(lease.granted));
-            let lease = TimedLease::new(time, ttl, time_left, stored_ttl);
-            self.leases.insert(id, TimedLease { etcd_may_renew, ..lease });
-        })?;
-        let ids: Vec<LeaseId> = self.leases.keys().copied().collect();
-        for id in ids {
-            self.set_timer(id, time);
+        let lease_count = view.lease_count()? as usize;
+        self.loading =
+            Some(Loading { next_id: LeaseId(i64::MIN), lease_count, restarts_ttls: false });
+        self.load(now, view)
+    }
+
+    pub(crate) fn is_loading(&self) -> bool {
+        self.loading.is_some()
+    }
+
+    /// Loads some more leases, and serves the requests that wait for theirs. `view` must have exactly
+    /// the changes that [`Self::apply_change`] has got.
+    pub(crate) fn load(&mut self, now: Instant, view: &View) -> Checked<()> {
+        let Some(loading) = self.loading else { return Ok(()) };
+        let time = self.clock.at(now);
+        for (sender, request) in std::mem::take(&mut self.awaiting_load) {
+            if let Some(stored) = view.lease(request.id())? {
+                self.load_lease(time, view, request.id(), stored);
+            }
+            self.serve(now, sender, request);
         }
+        let next_id = view.for_each_lease(loading.next_id, LEASES_PER_PASS, |id, stored| {
+            self.load_lease(time, view, id, stored);
+        })?;
+        self.loading = next_id.map(|next_id| Loading { next_id, ..loading });
         Ok(())
+    }
+
+    fn load_lease(&mut self, time: LeaseTime, view: &View, id: LeaseId, stored: Lease) {
+        let mut lease = TimedLease::loaded(id, time, stored);
+        if view.lease_hold().is_some_and(|hold| hold.covers(stored.granted)) {
+            lease.state = LeaseState::Held;
+        }
+        if self.loading.is_some_and(|loading| loading.restarts_ttls) {
+            lease.restart_ttl(time);
+        }
+        self.start_timers(time, lease);
+    }
+
+    /// Does nothing for a lease that is already loaded.
+    fn start_timers(&mut self, time: LeaseTime, mut lease: TimedLease) {
+        lease.schedule_checkpoint(time, self.checkpoint_interval_min());
+        self.leases.insert(lease);
+    }
+
+    fn checkpoint_interval_min(&self) -> Duration {
+        if !self.writes_checkpoints {
+            return Duration::MAX;
+        }
+        let count = self.leases.len().max(self.loading.map_or(0, |loading| loading.lease_count));
+        let rate_limit = Duration::from_secs((count / LEASE_CHECKPOINTS_PER_SECOND) as u64);
+        LEASE_CHECKPOINT_INTERVAL.max(rate_limit)
     }
 
     /// Drops all timers and fails the waiting requests, because this member does not lead any more.
     pub(crate) fn demote(&mut self, now: Instant) {
         let mut responses = std::mem::take(&mut self.responses);
         let waiting = std::mem::take(&mut self.waiting_renewals).into_values().flatten();
+        let waiting = waiting.chain(self.awaiting_load.drain(..).map(|(sender, _)| sender));
         responses.extend(waiting.map(|sender| (sender, Err(Unavailable::LeaderChanged))));
         *self = Self {
             responses,
             renewal_count: self.renewal_count,
             clock: self.clock,
-            ..Self::new(self.clock.at(now), self.writes_checkpoints)
+            ..Self::new(now, self.writes_checkpoints)
         };
     }
 
@@ -255,35 +265,26 @@ impl<A> Lessor<A> {
         let time = self.clock.at(now);
         match change {
             LeaseChange::Granted { id, ttl } => {
-                let ttl = seconds(ttl);
-                self.leases.insert(id, TimedLease::new(time, ttl, ttl, StoredTtl::Full));
-                self.set_timer(id, time);
+                self.start_timers(time, TimedLease::granted(id, time, ttl));
             }
             LeaseChange::Revoked { id, .. } => {
-                let lease = self.leases.remove(&id);
-                if let Some(timer_at) = lease.and_then(|lease| lease.timer_at) {
-                    self.timers.remove(&(timer_at, id));
-                }
+                self.leases.remove(id);
                 self.respond_to_waiting_renewals(id, Ok(None));
             }
             // A migration began or ended, so any lease may have changed. Drop all timers: `promote`
             // rebuilds them.
             LeaseChange::Replaced => self.demote(now),
             // A migrated lease has expired at etcd, so it may expire here too.
-            LeaseChange::Released { id } => self.end_hold(id, time),
-            // Migrated leases may expire from time on. Their TTLs start over, since etcd may have
-            // just renewed them.
-            LeaseChange::HoldEnded => {
-                let mut held_ids = Vec::new();
-                for (id, lease) in self.leases.iter_mut().filter(|(_, lease)| lease.etcd_may_renew)
-                {
-                    lease.expires_at = time + lease.ttl;
-                    held_ids.push(*id);
-                }
-                for id in held_ids {
-                    self.end_hold(id, time);
-                }
+            LeaseChange::Released { id } => {
+                let interval = self.checkpoint_interval_min();
+                self.leases.update(id, |lease| {
+                    if lease.state == LeaseState::Held {
+                        lease.state = LeaseState::Running;
+                        lease.schedule_checkpoint(time, interval);
+                    }
+                });
             }
+            LeaseChange::HoldEnded => self.end_hold(time),
         }
     }
 
@@ -291,24 +292,41 @@ impl<A> Lessor<A> {
         self.is_revoking_paused = view.has_alarm(AlarmType::Corrupt);
     }
 
-    fn end_hold(&mut self, id: LeaseId, time: Instant) {
-        if let Some(lease) = self.leases.get_mut(&id) {
-            lease.etcd_may_renew = false;
-            self.set_timer(id, time);
+    /// Lets all migrated leases expire. Their TTLs start over, since etcd may have just renewed them.
+    fn end_hold(&mut self, time: LeaseTime) {
+        self.loading = self.loading.map(|loading| Loading { restarts_ttls: true, ..loading });
+        let interval = self.checkpoint_interval_min();
+        let mut next_id = Some(LeaseId(i64::MIN));
+        while let Some(first) = next_id {
+            next_id = self.leases.update_chunk(first, |lease| {
+                if lease.state == LeaseState::Held {
+                    lease.state = LeaseState::Running;
+                    lease.restart_ttl(time);
+                    lease.schedule_checkpoint(time, interval);
+                }
+            });
         }
     }
 
     /// Renews a lease or reads its remaining TTL; `take_responses` returns the result. A quorum
     /// must have confirmed this member's leadership since `request` arrived.
     pub(crate) fn handle_request(&mut self, now: Instant, sender: A, request: LeaseRequest) {
+        if self.is_loading() && self.leases.get(request.id()).is_none() {
+            self.awaiting_load.push((sender, request));
+        } else {
+            self.serve(now, sender, request);
+        }
+    }
+
+    fn serve(&mut self, now: Instant, sender: A, request: LeaseRequest) {
         let time = self.clock.at(now);
         let response = match request {
             _ if !self.leads() => Err(Unavailable::NoLeader),
-            LeaseRequest::Remaining(id) => Ok(self.leases.get(&id).map(|lease| {
+            LeaseRequest::Remaining(id) => Ok(self.leases.get(id).map(|lease| {
                 if self.is_revoking_paused && lease.has_expired(time) {
-                    -whole_seconds(time - lease.expires_at)
+                    -whole_seconds(time.since(lease.expires_at))
                 } else {
-                    whole_seconds(lease.expires_at.saturating_duration_since(time))
+                    whole_seconds(lease.expires_at.since(time))
                 }
             })),
             LeaseRequest::Renew(id) => return self.renew(now, sender, id),
@@ -320,9 +338,18 @@ impl<A> Lessor<A> {
     /// that to be cleared.
     fn renew(&mut self, now: Instant, sender: A, id: LeaseId) {
         let time = self.clock.at(now);
+        let interval = self.checkpoint_interval_min();
+        let lease = self.leases.update(id, |lease| {
+            if !lease.has_expired(time) {
+                lease.restart_ttl(time);
+                lease.was_renewed = true;
+                lease.schedule_checkpoint(time, interval);
+            }
+            *lease
+        });
         // A renewal cannot wait for a revocation that may never come.
         let is_lost = |lease: &TimedLease| self.is_revoking_paused && lease.has_expired(time);
-        let Some(lease) = self.leases.get_mut(&id).filter(|lease| !is_lost(lease)) else {
+        let Some(lease) = lease.filter(|lease| !is_lost(lease)) else {
             self.responses.push((sender, Ok(None)));
             return;
         };
@@ -332,12 +359,9 @@ impl<A> Lessor<A> {
             return;
         }
         self.renewal_count += 1;
-        lease.expires_at = time + lease.ttl;
-        lease.was_renewed = true;
-        let TimedLease { stored_ttl, assured_ttl, is_clearing_late, .. } = *lease;
-        self.set_timer(id, time);
+        let TimedLease { stored_ttl, is_clearing_late, .. } = lease;
         if stored_ttl == StoredTtl::Full || is_clearing_late {
-            self.responses.push((sender, Ok(Some(whole_seconds(assured_ttl)))));
+            self.responses.push((sender, Ok(Some(lease.assured_ttl()))));
             return;
         }
         let waiting = self.waiting_renewals.entry(id).or_default();
@@ -371,12 +395,16 @@ impl<A> Lessor<A> {
     }
 
     /// Responds to the waiting renewals of a lease with the TTL that is assured now.
-    fn confirm_renewals(&mut self, time: Instant, id: LeaseId) {
+    fn confirm_renewals(&mut self, time: LeaseTime, id: LeaseId) {
         // If the lease has expired meanwhile, a TTL would be a false promise. The renewals then
         // wait for the revocation.
-        if let Some(lease) = self.leases.get_mut(&id).filter(|lease| !lease.has_expired(time)) {
-            lease.is_clearing_late = lease.stored_ttl != StoredTtl::Full;
-            let ttl = whole_seconds(lease.assured_ttl);
+        let confirm = |lease: &mut TimedLease| {
+            (!lease.has_expired(time)).then(|| {
+                lease.is_clearing_late = lease.stored_ttl != StoredTtl::Full;
+                lease.assured_ttl()
+            })
+        };
+        if let Some(ttl) = self.leases.update(id, confirm).flatten() {
             self.respond_to_waiting_renewals(id, Ok(Some(ttl)));
         }
     }
@@ -394,61 +422,62 @@ impl<A> Lessor<A> {
         self.responses.extend(waiting.map(|sender| (sender, response)));
     }
 
-    /// Sets a lease's timer to its expiry or its next checkpoint, whichever is earlier.
-    fn set_timer(&mut self, id: LeaseId, time: Instant) {
-        let rate_limit_interval =
-            Duration::from_secs((self.leases.len() / LEASE_CHECKPOINTS_PER_SECOND) as u64);
-        let Some(lease) = self.leases.get_mut(&id).filter(|lease| !lease.etcd_may_renew) else {
-            return;
+    fn is_due(&self, timer: Timer, now: Instant) -> bool {
+        let queue = match timer {
+            Timer::Expiry => &self.to_revoke,
+            Timer::Checkpoint => &self.to_checkpoint,
         };
-        let checkpoint_interval =
-            LEASE_CHECKPOINT_INTERVAL.max(lease.ttl / 10).max(rate_limit_interval);
-        let mut checkpoint_at = time + checkpoint_interval;
-        if lease.was_renewed {
-            checkpoint_at = checkpoint_at.max(lease.expires_at - lease.ttl / 2);
-        }
-        let fires_at = lease.expires_at.min(checkpoint_at);
-        if let Some(former_timer_at) = lease.timer_at.replace(fires_at) {
-            self.timers.remove(&(former_timer_at, id));
-        }
-        self.timers.insert((fires_at, id));
+        queue.len() < LEASES_PER_PASS && self.leases.may_fire(timer, self.last_tick(now))
     }
 
-    /// Fires a bounded number of timers. Returns whether more may be due.
-    pub(crate) fn fire_due_timers(&mut self, now: Instant) -> bool {
-        let time = self.clock.at(now);
-        let nanos_since_tick = time.saturating_duration_since(self.tick_origin).as_nanos()
-            % TIMER_RESOLUTION.as_nanos();
-        let last_tick = time - Duration::from_nanos(nanos_since_tick as u64);
-        for _ in 0..LEASE_TIMERS_PER_PASS {
-            let Some(&(_, id)) = self.timers.first().filter(|(fires_at, _)| *fires_at <= last_tick)
-            else {
-                return false;
-            };
-            self.timers.pop_first();
-            let lease = self.leases.get_mut(&id).expect("invariant: a timer goes with its lease");
-            debug_assert!(
-                !lease.etcd_may_renew,
-                "invariant: a migrated lease has no timer while the former etcd cluster may renew it"
-            );
-            lease.timer_at = None;
-            if lease.expires_at <= time {
-                self.to_revoke.push_back(id);
-            } else {
-                self.to_checkpoint.push_back(id);
-                self.set_timer(id, time);
+    fn last_tick(&self, now: Instant) -> LeaseTime {
+        self.clock.at(now).rounded_down(TIMER_RESOLUTION)
+    }
+
+    /// Whether [`Self::fire_due_timers`] has anything to do.
+    pub(crate) fn has_due_timers(&self, now: Instant) -> bool {
+        Timer::ALL.into_iter().any(|timer| self.is_due(timer, now))
+            || self.next_to_checkpoint.is_some() && self.to_checkpoint.len() < LEASES_PER_PASS
+    }
+
+    /// Queues a bounded number of leases for their revocation or a checkpoint.
+    pub(crate) fn fire_due_timers(&mut self, now: Instant) {
+        let (time, last_tick) = (self.clock.at(now), self.last_tick(now));
+        let interval = self.checkpoint_interval_min();
+        for _ in 0..LEASES_PER_PASS / CHUNK_LEASES_MAX {
+            if !self.has_due_timers(now) {
+                return;
+            }
+            if self.is_due(Timer::Expiry, now) {
+                self.leases.fire_chunk(Timer::Expiry, last_tick, |lease| {
+                    lease.state = LeaseState::Revoking;
+                    self.to_revoke.push_back(lease.id);
+                });
+            }
+            if self.is_due(Timer::Checkpoint, now) {
+                self.leases.fire_chunk(Timer::Checkpoint, last_tick, |lease| {
+                    lease.schedule_checkpoint(time, interval);
+                    self.to_checkpoint.push_back(lease.id);
+                });
+            }
+            if let Some(first) = self.next_to_checkpoint
+                && self.to_checkpoint.len() < LEASES_PER_PASS
+            {
+                self.next_to_checkpoint =
+                    self.leases.update_chunk(first, |lease| self.to_checkpoint.push_back(lease.id));
             }
         }
-        true
     }
 
-    /// Queues checkpoints of all leases, for a shutdown.
+    /// Has the next passes write checkpoints of all leases, for a shutdown.
     pub(crate) fn checkpoint_all(&mut self) {
-        self.to_checkpoint = self.leases.keys().copied().collect();
+        self.next_to_checkpoint = self.writes_checkpoints.then_some(LeaseId(i64::MIN));
     }
 
     pub(crate) fn has_written_checkpoints(&self) -> bool {
-        self.in_flight.is_none() && self.to_checkpoint.is_empty()
+        self.in_flight.is_none()
+            && self.to_checkpoint.is_empty()
+            && self.next_to_checkpoint.is_none()
     }
 
     /// The expired leases that the next proposal may revoke.
@@ -505,15 +534,13 @@ impl<A> Lessor<A> {
     /// Selects the TTL checkpoints for the next entry. Those that clear a stored TTL come first,
     /// because renewals wait for them. Returns the ids of the cleared leases, and all selected
     /// checkpoints.
-    fn take_checkpoints(&mut self, time: Instant) -> (Vec<LeaseId>, Vec<LeaseCheckpoint>) {
+    fn take_checkpoints(&mut self, time: LeaseTime) -> (Vec<LeaseId>, Vec<LeaseCheckpoint>) {
         let mut cleared = Vec::new();
         let mut checkpoints = Vec::new();
         while checkpoints.len() < limits::LEASE_CHECKPOINTS_PER_ENTRY {
             if let Some(id) = self.checkpoints_to_clear.pop_front() {
-                if let Some(lease) = self.leases.get_mut(&id)
-                    && lease.stored_ttl == StoredTtl::Partial
-                {
-                    lease.stored_ttl = StoredTtl::Clearing;
+                if self.leases.get(id).is_some_and(|it| it.stored_ttl == StoredTtl::Partial) {
+                    self.leases.update(id, |lease| lease.stored_ttl = StoredTtl::Clearing);
                     cleared.push(id);
                     // 0 clears the checkpoint.
                     checkpoints.push(LeaseCheckpoint { id: id.0, remaining_ttl: 0 });
@@ -521,18 +548,17 @@ impl<A> Lessor<A> {
                 continue;
             }
             let Some(id) = self.to_checkpoint.pop_front() else { break };
-            let Some(lease) = self.leases.get_mut(&id) else { continue };
-            let time_left = lease.expires_at.saturating_duration_since(time);
+            let Some(lease) = self.leases.get(id) else { continue };
+            let time_left = lease.expires_at.since(time);
             // Round up: under a new leader, the lease must not end earlier than here.
             let remaining_ttl = whole_seconds(time_left + Duration::from_nanos(999_999_999));
-            let is_worth_storing = self.writes_checkpoints
-                && time_left > Duration::ZERO
-                && remaining_ttl < whole_seconds(lease.ttl);
+            let is_worth_storing = time_left > Duration::ZERO && remaining_ttl < lease.ttl;
             // The remaining TTL of a held lease is unknown.
-            if is_worth_storing && lease.stored_ttl != StoredTtl::Clearing && !lease.etcd_may_renew
+            if is_worth_storing
+                && lease.stored_ttl != StoredTtl::Clearing
+                && lease.state != LeaseState::Held
             {
-                lease.stored_ttl = StoredTtl::Partial;
-                lease.assured_ttl = lease.assured_ttl.min(seconds(remaining_ttl));
+                self.leases.update(id, |lease| lease.record_checkpoint(remaining_ttl));
                 checkpoints.push(LeaseCheckpoint { id: id.0, remaining_ttl });
             }
         }
@@ -541,7 +567,7 @@ impl<A> Lessor<A> {
 
     /// Takes the expired leases that the next entry revokes. Their number and keys are limited,
     /// since puts wait for that entry.
-    fn take_expired(&mut self, time: Instant, view: &View) -> Checked<Vec<LeaseId>> {
+    fn take_expired(&mut self, time: LeaseTime, view: &View) -> Checked<Vec<LeaseId>> {
         let mut expired = Vec::new();
         let mut key_count = 0;
         while expired.len() < limits::LEASES_PER_EXPIRY && key_count < limits::LEASE_KEYS_PER_EXPIRY
@@ -549,7 +575,7 @@ impl<A> Lessor<A> {
             let Some(id) = self.to_revoke.pop_front() else { break };
             // Check the expiry again: the lease may have been revoked, and even granted anew, since
             // its timer fired.
-            if self.leases.get(&id).is_some_and(|lease| lease.expires_at <= time) {
+            if self.leases.get(id).is_some_and(|lease| lease.expires_at <= time) {
                 key_count += view.count_attached(id, limits::LEASE_KEYS_PER_EXPIRY)?;
                 expired.push(id);
             }
@@ -570,6 +596,7 @@ impl<A> Lessor<A> {
         self.to_revoke.extend(expired);
         // Each lease is queued again when its timer next fires.
         self.to_checkpoint.clear();
+        self.next_to_checkpoint = None;
         self.end_clearing(self.clock.at(now), cleared, Err(unavailable));
     }
 
@@ -577,37 +604,23 @@ impl<A> Lessor<A> {
     /// it.
     fn end_clearing(
         &mut self,
-        time: Instant,
+        time: LeaseTime,
         cleared: Vec<LeaseId>,
         outcome: Result<(), Unavailable>,
     ) {
         for id in cleared {
-            if let Some(lease) = self.leases.get_mut(&id)
-                && lease.stored_ttl == StoredTtl::Clearing
-            {
-                match outcome {
-                    Ok(()) => {
-                        lease.stored_ttl = StoredTtl::Full;
-                        lease.assured_ttl = lease.ttl;
-                    }
-                    Err(unavailable) if lease.has_expired(time) => {
-                        lease.stored_ttl = StoredTtl::Partial;
-                        self.respond_to_waiting_renewals(id, Err(unavailable));
-                    }
-                    Err(_) => {
-                        lease.stored_ttl = StoredTtl::Partial;
-                        self.checkpoints_to_clear.push_back(id);
-                    }
-                }
-                self.confirm_renewals(time, id);
+            let clearing = self.leases.get(id).filter(|it| it.stored_ttl == StoredTtl::Clearing);
+            let Some(has_expired) = clearing.map(|lease| lease.has_expired(time)) else { continue };
+            let stored_ttl = if outcome.is_ok() { StoredTtl::Full } else { StoredTtl::Partial };
+            self.leases.update(id, |lease| lease.stored_ttl = stored_ttl);
+            match outcome {
+                Ok(()) => {}
+                Err(error) if has_expired => self.respond_to_waiting_renewals(id, Err(error)),
+                Err(_) => self.checkpoints_to_clear.push_back(id),
             }
+            self.confirm_renewals(time, id);
         }
     }
-}
-
-/// A negative TTL becomes zero.
-fn seconds(seconds: i64) -> Duration {
-    Duration::from_secs(u64::try_from(seconds).unwrap_or(0))
 }
 
 fn whole_seconds(duration: Duration) -> i64 {

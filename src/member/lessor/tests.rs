@@ -7,6 +7,7 @@ use urd_store::Store;
 use urd_store::command::Batch;
 use urd_store::migration::{self, Step};
 
+use super::lease::seconds;
 use super::*;
 
 type Answer = (u32, LeaseResponse);
@@ -91,7 +92,9 @@ impl Bench {
 
     fn propose(&mut self) -> Option<BatchBuilder> {
         self.lessor.obey_alarms(&self.store.view());
-        while self.lessor.fire_due_timers(self.now) {}
+        while self.lessor.has_due_timers(self.now) {
+            self.lessor.fire_due_timers(self.now);
+        }
         self.lessor.take_next_batch(self.now, &self.store.view()).unwrap()
     }
 
@@ -444,14 +447,16 @@ fn an_entry_has_a_bounded_number_of_checkpoints() {
     bench.grant_many(limits::LEASE_CHECKPOINTS_PER_ENTRY as i64 + 1, 60);
     bench.sleep(3500);
     bench.lessor.checkpoint_all();
-    let entries = [1, 2].map(|_entry| bench.lessor.take_checkpoints(bench.now).1.len());
+    bench.lessor.fire_due_timers(bench.now);
+    let time = bench.lessor.clock.at(bench.now);
+    let entries = [1, 2].map(|_entry| bench.lessor.take_checkpoints(time).1.len());
     assert_eq!(entries, [limits::LEASE_CHECKPOINTS_PER_ENTRY, 1]);
 }
 
 #[test]
 fn the_interval_grows_with_the_number_of_leases() {
     let mut bench = Bench::new();
-    let leases = LEASE_CHECKPOINTS_PER_SECOND as i64 * 8;
+    let leases = LEASE_CHECKPOINTS_PER_SECOND as i64 * 8 + 1;
     bench.grant_many(leases, 20);
     bench.live(7);
     assert_eq!(bench.checkpointed(leases), 0);
@@ -548,4 +553,53 @@ fn a_held_lease_expires_only_after_its_release() {
     assert!(bench.exists(3), "etcd may have renewed it until the hold ended");
     bench.live(2);
     assert!(!bench.exists(3));
+}
+
+#[test]
+fn a_new_leader_loads_leases_in_steps_and_serves_all_meanwhile() {
+    const LEASES: i64 = 3 * LEASES_PER_PASS as i64;
+    let mut bench = Bench::new();
+    bench.grant_many(LEASES, 3);
+    bench.restart();
+    assert_eq!(bench.lessor.leases.len(), LEASES_PER_PASS);
+    bench.revoke(LEASES - 1);
+    bench.grant(LEASES + 1, 60);
+    assert_eq!(bench.renew(1, LEASES), []);
+    assert_eq!(bench.renew(2, LEASES - 1), []);
+    bench.lessor.load(bench.now, &bench.store.view()).unwrap();
+    assert_eq!(bench.lessor.take_responses(), [(1, Ok(Some(3))), (2, Ok(None))]);
+    assert_eq!(bench.lessor.leases.len(), 2 * LEASES_PER_PASS + 2);
+    bench.sleep(1000);
+    bench.lessor.load(bench.now, &bench.store.view()).unwrap();
+    assert!(!bench.lessor.is_loading());
+    assert_eq!([LEASES, LEASES + 1].map(|id| bench.remaining(id)), [Some(2), Some(59)]);
+    bench.live(4);
+    assert_eq!(bench.store.view().lease_count().unwrap(), 1);
+}
+
+#[test]
+fn a_backlog_of_checkpoints_is_bounded_and_delays_no_expiry() {
+    const LEASES: i64 = 3 * LEASES_PER_PASS as i64;
+    let mut bench = Bench::new();
+    bench.grant_many(LEASES, 60);
+    bench.grant(LEASES + 1, 7);
+    bench.sleep(7100);
+    bench.lessor.checkpoint_all();
+    let first = bench.propose().expect("checkpoints and an expiry");
+    assert!(bench.lessor.to_checkpoint.len() <= LEASES_PER_PASS + CHUNK_LEASES_MAX);
+    bench.apply(first);
+    bench.lessor.proposal_applied(bench.now);
+    assert!(!bench.exists(LEASES + 1));
+    bench.settle();
+    assert!(bench.lessor.has_written_checkpoints());
+    assert_eq!([1, LEASES].map(|id| bench.checkpointed(id)), [53, 53]);
+}
+
+#[test]
+fn the_longest_ttl_is_exact() {
+    let mut bench = Bench::new();
+    bench.grant(7, limits::LEASE_TTL_MAX);
+    bench.live(1);
+    assert_eq!(bench.remaining(7), Some(limits::LEASE_TTL_MAX - 1));
+    assert_eq!(bench.renew(1, 7), [(1, Ok(Some(limits::LEASE_TTL_MAX)))]);
 }

@@ -398,3 +398,16 @@ fn a_starting_member_serves_only_after_it_has_applied_earlier_writes() {
     assert_eq!(tick_and_lose(MessageType::MsgAppend), ("catching_up", Revision(1)));
     assert_eq!(tick_and_lose(MessageType::MsgHup), ("serving", Revision(2)));
 }
+
+#[test]
+fn grants_are_refused_while_the_leases_fill_their_memory() {
+    let mut node = sole_leader();
+    node.member.settings.bounds.lease_bytes = 2 * crate::lessor::BYTES_PER_LEASE;
+    let grant = |id| Command::LeaseGrant(LeaseGrantRequest { id, ttl: 60 });
+    let revoke = Command::LeaseRevoke(etcdserverpb::LeaseRevokeRequest { id: 1 });
+    let refuses_after = [grant(1), put(1), grant(2), revoke].map(|command| {
+        node.propose(&command);
+        node.member.health.refuses_leases
+    });
+    assert_eq!(refuses_after, [false, false, true, false]);
+}

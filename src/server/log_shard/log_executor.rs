@@ -328,6 +328,7 @@ impl LogExecutor {
             limits::HEALTH_INTERVAL
         };
         let heap_bytes = limits::checkpoint_heap_bytes(self.shared.memory_plan.store_changes);
+        let lease_bytes = self.shared.memory_plan.leases;
         MemberSettings {
             member: self.shared.identity.member,
             shards: self.shared.shards.cpus.len(),
@@ -358,7 +359,7 @@ impl LogExecutor {
             // The start id is random, so it doubles as the member's seed.
             random: self.raft_options.start_id,
             slow_request: config.monitoring.slow_request,
-            bounds: WorkBounds { heap_bytes, ..WorkBounds::default() },
+            bounds: WorkBounds { heap_bytes, lease_bytes, ..WorkBounds::default() },
         }
     }
 }

@@ -157,6 +157,7 @@ impl Process {
             lacks_inodes: false,
             missing_snapshot_bytes: 0,
             refuses_growth: false,
+            refuses_leases: false,
             awaits_checkpoint: false,
             is_disk_stalled: false,
             slow_disks: Arc::default(),
