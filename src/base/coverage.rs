@@ -59,6 +59,7 @@ rare_paths! {
         TallRun: "A run has three levels of branches.",
         CompactionCutShort: "A compaction job ends before the requested revision.",
         CompactionInParts: "A compaction job marks its replaced versions in several parts.",
+        Spill: "The changes of a partly applied entry are written to files.",
         SplitFlush: "A checkpoint writes the history to several files.",
         MergeOfFiles: "A job merges files of an index.",
         Rewrite: "A job rewrites files of the history.",

@@ -91,7 +91,7 @@ fn checkpoint_or_compaction(
     is_checkpoint_due: bool,
     compact_until: Option<Revision>,
 ) -> Option<NextJob> {
-    if plan.is_running(JobKind::Checkpoint) || plan.is_running(JobKind::Compaction) {
+    if plan.is_reading_memory() {
         return None;
     }
     if let Some(until) = compact_until
@@ -112,7 +112,7 @@ fn checkpoint_or_compaction(
 
 /// Prefers a defragmentation, then a merge that drops many compacted entries, then a merge of the
 /// newest runs of similar size.
-fn runs_to_merge(
+pub(crate) fn runs_to_merge(
     plan: &JobPlan,
     data: &EngineReader,
     role: FileRole,

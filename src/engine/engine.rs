@@ -301,6 +301,7 @@ impl Engine {
             records: data.history.kept_records + data.tables.live_keys,
             unwritten_bytes: plan.unwritten_bytes,
             flushing_bytes: plan.flushing_bytes,
+            spilled_bytes: plan.spilled_bytes,
             obsolete_bytes,
             checkpoint: plan.checkpoint_number,
             files: plan.file_count,

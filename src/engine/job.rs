@@ -29,6 +29,9 @@ use crate::sizes::EngineSizes;
 pub enum JobKind {
     /// Writes the changes that are only in memory to durable files, and frees that memory.
     Checkpoint,
+    /// Writes the same files as a checkpoint, but no manifest. So it can free memory in the middle
+    /// of a write, which a crash then undoes as a whole.
+    Spill,
     /// Marks the changes that are superseded at the compacted revision as dead. Writes no file.
     Compaction,
     /// Merges several index files into one.
@@ -50,6 +53,7 @@ pub(crate) struct CheckpointWork {
 
 pub(crate) enum JobWork {
     Checkpoint(CheckpointWork),
+    Spill(Vec<OutputFile>),
     Compaction(Compaction),
     MergeOrRewrite(OutputFile),
 }
@@ -94,6 +98,9 @@ impl EngineJob {
             JobWork::MergeOrRewrite(output) => directory::write(disk, output, &sizes, &is_canceled)
                 .await
                 .map(|file| files.push(file)),
+            JobWork::Spill(outputs) => {
+                write_all(disk, outputs, &sizes, &is_canceled, &mut files).await
+            }
             JobWork::Checkpoint(checkpoint) => {
                 checkpoint.run(disk, &sizes, &is_canceled, &mut files).await
             }
@@ -126,16 +133,14 @@ impl CheckpointWork {
     ) -> Result<(), EngineError> {
         let Self { outputs, mut manifest, name, obsolete } = self;
         let temporary_name = format!("{name}.new");
-        let write_files = async {
-            for output in outputs {
-                let (output, blob) = directory::write(disk, output, sizes, is_canceled).await?;
-                manifest.add(output.role, blob.file_id().expect("invariant: it is a file"));
-                files.push((output, blob));
-            }
-            directory::write_temporary_manifest(disk, &temporary_name, manifest).await
-        };
-        if let Err(failure) = write_files.await {
-            remove_failed_checkpoint(disk, &temporary_name, files).await?;
+        write_all(disk, outputs, sizes, is_canceled, files).await?;
+        for (output, blob) in &*files {
+            manifest.add(output.role, blob.file_id().expect("invariant: it is a file"));
+        }
+        let written = directory::write_temporary_manifest(disk, &temporary_name, manifest).await;
+        if let Err(failure) = written {
+            directory::remove(disk, &temporary_name).await?;
+            remove_all(disk, files).await?;
             return Err(failure);
         }
         // Only once the new manifest is durable may the files of earlier checkpoints be deleted.
@@ -147,15 +152,30 @@ impl CheckpointWork {
     }
 }
 
-/// Removes the files of a checkpoint that has failed before its rename. Otherwise each retry on a
-/// full disk would take more of the space that the next one needs.
-async fn remove_failed_checkpoint<D: Disk>(
+/// Writes all `outputs` and adds them to `files`, or none.
+async fn write_all<D: Disk>(
     disk: &D,
-    temporary_manifest: &str,
+    outputs: Vec<OutputFile>,
+    sizes: &EngineSizes,
+    is_canceled: &AtomicBool,
+    files: &mut Vec<(OutputFile, Blob)>,
+) -> Result<(), EngineError> {
+    for output in outputs {
+        match directory::write(disk, output, sizes, is_canceled).await {
+            Ok(file) => files.push(file),
+            Err(failure) => return remove_all(disk, files).await.and(Err(failure)),
+        }
+    }
+    Ok(())
+}
+
+/// Removes the files of a job that has failed before any manifest listed them. Otherwise each retry
+/// on a full disk would take more of the space that the next one needs.
+async fn remove_all<D: Disk>(
+    disk: &D,
     files: &mut Vec<(OutputFile, Blob)>,
 ) -> Result<(), EngineError> {
     RarePath::FilesOfFailedJob.mark_test_coverage_if(!files.is_empty());
-    directory::remove(disk, temporary_manifest).await?;
     while let Some((output, blob)) = files.pop() {
         // Drop the mapping first: a removed file keeps its blocks while it is mapped.
         drop(blob);

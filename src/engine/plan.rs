@@ -1,7 +1,8 @@
 //! The state of the background work.
 //!
 //! Merges of different runs, one rewrite and one checkpoint may run at the same time. A compaction
-//! can change the bitmap of any segment, so it excludes rewrites and checkpoints.
+//! can change the bitmap of any segment, so it excludes rewrites and checkpoints. A spill takes the
+//! place of a checkpoint.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -12,6 +13,9 @@ use crate::output::{FileRole, FileSource, OutputFile};
 use crate::reader::EngineReader;
 use crate::run::Run;
 use crate::sizes::EngineSizes;
+
+/// The jobs that read the segments in memory, of which only one runs at a time.
+const READERS_OF_MEMORY: [JobKind; 3] = [JobKind::Checkpoint, JobKind::Spill, JobKind::Compaction];
 
 pub(crate) struct RunningJob {
     pub(crate) number: u64,
@@ -59,6 +63,7 @@ pub(crate) struct JobPlan {
     pub(crate) is_compaction_next: bool,
     pub(crate) unwritten_bytes: u64,
     pub(crate) flushing_bytes: u64,
+    pub(crate) spilled_bytes: u64,
     pub(crate) file_count: u64,
     /// Of the index that has more.
     pub(crate) runs_in_files: u64,
@@ -72,6 +77,10 @@ impl JobPlan {
 
     pub(crate) fn is_running(&self, kind: JobKind) -> bool {
         self.running.iter().any(|job| job.kind == kind)
+    }
+
+    pub(crate) fn is_reading_memory(&self) -> bool {
+        self.running.iter().any(|job| READERS_OF_MEMORY.contains(&job.kind))
     }
 
     /// Whether a defragmentation is copying files now, and `blob` is one of the old files that it
@@ -119,8 +128,10 @@ impl JobPlan {
             _ => Vec::new(),
         };
         let excluded: &[JobKind] = match kind {
-            JobKind::Checkpoint => &[JobKind::Checkpoint, JobKind::Compaction],
-            JobKind::Compaction => &[JobKind::Checkpoint, JobKind::Compaction, JobKind::Rewrite],
+            JobKind::Checkpoint | JobKind::Spill => &READERS_OF_MEMORY,
+            JobKind::Compaction => {
+                &[JobKind::Checkpoint, JobKind::Spill, JobKind::Compaction, JobKind::Rewrite]
+            }
             JobKind::Rewrite => &[JobKind::Compaction, JobKind::Rewrite],
             JobKind::Merge => &[],
         };

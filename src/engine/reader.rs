@@ -41,6 +41,8 @@ pub struct EngineStatistics {
     /// that a checkpoint is writing.
     pub unwritten_bytes: u64,
     pub flushing_bytes: u64,
+    /// Bytes of changes that have left the memory, but are in no checkpoint yet.
+    pub spilled_bytes: u64,
     /// Bytes of the files that the next checkpoint deletes.
     pub obsolete_bytes: u64,
     /// The number of the newest durable checkpoint. 0 if there is none.

@@ -7,7 +7,7 @@ use urd_base::ids::Revision;
 use urd_wal::disk::Disk;
 
 use crate::blob::Blob;
-use crate::choice::{AllowedJobs, NextJob, choose};
+use crate::choice::{AllowedJobs, NextJob, choose, runs_to_merge};
 use crate::damage::Checked;
 use crate::directory::{CHECKPOINT_FILE, EngineError};
 use crate::engine::Engine;
@@ -89,15 +89,7 @@ impl Engine {
         match choose(&self.plan, &self.data, allowed) {
             NextJob::Compaction { until } => Some(self.begin_compaction(until)),
             NextJob::Checkpoint => Some(self.begin_checkpoint()),
-            NextJob::Merge { role, runs } => {
-                RarePath::MergeOfFiles.mark_test_coverage();
-                let output = self.data.plan_merge(role, runs, self.plan.allocate_file_number());
-                Some(self.plan.register_job(
-                    JobKind::Merge,
-                    JobWork::MergeOrRewrite(output),
-                    self.data.sizes,
-                ))
-            }
+            NextJob::Merge { role, runs } => Some(self.begin_merge(role, runs)),
             NextJob::Rewrite { segments } => {
                 RarePath::Rewrite.mark_test_coverage();
                 let parts = &self.data.history.frozen[segments];
@@ -124,6 +116,30 @@ impl Engine {
         }
     }
 
+    /// The next job that may begin in the middle of a write: a spill once `spill_bytes` are
+    /// unwritten, or a merge if an index has more than `runs_max` files.
+    pub fn next_job_within_write(&mut self, spill_bytes: u64, runs_max: u64) -> Option<EngineJob> {
+        if self.plan.unwritten_bytes >= spill_bytes.max(1) && !self.plan.is_reading_memory() {
+            RarePath::Spill.mark_test_coverage();
+            let work = JobWork::Spill(self.begin_flush());
+            return Some(self.plan.register_job(JobKind::Spill, work, self.data.sizes));
+        }
+        // The inputs of a merge stay on disk until the next checkpoint, so merge only if it is urgent.
+        if self.plan.runs_in_files <= runs_max {
+            return None;
+        }
+        let (role, runs) = [FileRole::Keys, FileRole::Tables]
+            .into_iter()
+            .find_map(|role| Some((role, runs_to_merge(&self.plan, &self.data, role, false)?)))?;
+        Some(self.begin_merge(role, runs))
+    }
+
+    fn begin_merge(&mut self, role: FileRole, runs: std::ops::Range<usize>) -> EngineJob {
+        RarePath::MergeOfFiles.mark_test_coverage();
+        let output = self.data.plan_merge(role, runs, self.plan.allocate_file_number());
+        self.plan.register_job(JobKind::Merge, JobWork::MergeOrRewrite(output), self.data.sizes)
+    }
+
     fn begin_compaction(&mut self, until_revision: Revision) -> EngineJob {
         self.seal_buffers();
         self.plan.is_compaction_next = false;
@@ -135,14 +151,10 @@ impl Engine {
         )
     }
 
-    /// Begins a checkpoint of all changes so far.
-    ///
-    /// # Panics
-    /// If a checkpoint or a compaction is under way.
-    pub fn begin_checkpoint(&mut self) -> EngineJob {
+    /// Plans the files of a checkpoint or a spill.
+    fn begin_flush(&mut self) -> Vec<OutputFile> {
         assert!(
-            !self.plan.is_running(JobKind::Checkpoint)
-                && !self.plan.is_running(JobKind::Compaction),
+            !self.plan.is_reading_memory(),
             "invariant: a checkpoint begins after the last checkpoint or compaction has finished"
         );
         debug_assert_eq!(self.plan.flushing_bytes, 0, "invariant: the last checkpoint has ended");
@@ -159,6 +171,16 @@ impl Engine {
         let plan = &mut self.plan;
         let outputs = self.data.plan_flush(|| plan.allocate_file_number());
         plan.flushing_bytes = std::mem::take(&mut plan.unwritten_bytes);
+        outputs
+    }
+
+    /// Begins a checkpoint of all changes so far.
+    ///
+    /// # Panics
+    /// If a checkpoint, a spill or a compaction is under way.
+    pub fn begin_checkpoint(&mut self) -> EngineJob {
+        let outputs = self.begin_flush();
+        let plan = &mut self.plan;
         // This checkpoint deletes the files that are obsolete now. Those that become obsolete later
         // wait for the next one.
         plan.deleting_count = plan.obsolete_files.len();
@@ -203,8 +225,11 @@ impl Engine {
                 self.plan.schedule_deletion(FileRole::History, &part.segment.blob);
             }
         }
-        if kind == JobKind::Checkpoint {
-            self.end_checkpoint(number, result.is_ok());
+        if matches!(kind, JobKind::Checkpoint | JobKind::Spill) {
+            self.end_flush(result.is_ok());
+        }
+        if kind == JobKind::Checkpoint && result.is_ok() {
+            self.end_checkpoint(number);
         }
         self.update_file_totals();
         self.debug_check_files();
@@ -260,15 +285,21 @@ impl Engine {
         Ok(())
     }
 
-    fn end_checkpoint(&mut self, job_number: u64, is_durable: bool) {
+    fn end_flush(&mut self, is_written: bool) {
         self.key_merges.unfreeze();
         self.table_merges.unfreeze();
         let plan = &mut self.plan;
         let flushing_bytes = std::mem::take(&mut plan.flushing_bytes);
-        if !is_durable {
+        if is_written {
+            plan.spilled_bytes += flushing_bytes;
+        } else {
             plan.unwritten_bytes += flushing_bytes;
-            return;
         }
+    }
+
+    fn end_checkpoint(&mut self, job_number: u64) {
+        let plan = &mut self.plan;
+        plan.spilled_bytes = 0;
         plan.checkpoint_number += 1;
         plan.obsolete_files.drain(..plan.deleting_count);
         plan.defragmentation = match plan.defragmentation {

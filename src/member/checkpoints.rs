@@ -86,7 +86,7 @@ impl Checkpoints {
         }
         let has_reached_bound = self.is_due_by_log_bytes
             || log_since_checkpoint.entries >= self.due_at_entries
-            || sizes.unwritten_bytes >= self.bounds.heap_bytes;
+            || sizes.unwritten_bytes + sizes.spilled_bytes >= self.bounds.heap_bytes;
         // Below the bounds, the checkpoint's most urgent use decides how soon it follows the last
         // one.
         let interval = if let Some(interval) = space_interval {
@@ -116,6 +116,18 @@ impl Checkpoints {
     /// further entry may add to them.
     pub(super) fn is_memory_full(&self, sizes: &EngineStatistics) -> bool {
         self.memory_to_limit_ratio(sizes) >= 2.0
+    }
+
+    /// Whether a deletion or another entry of unbounded size must wait for memory. The limit is a
+    /// little above that for proposals, so that the entries which were accepted below it complete.
+    /// One that `is_spilling` gets less, because readers still hold the memory that it began with.
+    pub(super) fn must_pause_long_entry(
+        &self,
+        sizes: &EngineStatistics,
+        is_spilling: bool,
+    ) -> bool {
+        let ratio_max = if is_spilling { 2.0 / THROTTLE_FACTOR } else { 2.2 };
+        self.memory_to_limit_ratio(sizes) >= ratio_max
     }
 
     /// Whether the engine's jobs lag so far that proposals would soon be throttled, or that a

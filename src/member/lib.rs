@@ -45,7 +45,7 @@
 //!
 //! A pass applies a bounded amount of work ([`WorkBounds::apply_work`]) for a bounded time, so a
 //! long entry takes many passes. These send heartbeats and write entries as usual, but publish no
-//! data, and skip the work on the store in step 7. While a snapshot is being installed, a pass does
+//! data, and in step 7 only spill the entry's changes. While a snapshot is being installed, a pass does
 //! nothing.
 
 pub mod admission;

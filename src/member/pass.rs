@@ -119,6 +119,7 @@ impl<W: World> Member<W> {
         )?);
         next_pass.is_now |= self.peer_events.needs_another_pass();
         self.prefetch.limit_apply(&self.world, &mut self.driver);
+        self.upkeep.limit_apply(&mut self.driver);
         let now = self.world.now();
         self.stall_policy.decide_running_ahead(now, &self.driver);
         self.apply_deadline = now + APPLY_TIME_PER_PASS;
@@ -217,7 +218,7 @@ impl<W: World> Member<W> {
     }
 
     /// Prepares the next log segment, and reads entries for lagging followers. Unless an entry is
-    /// partly applied, installs a snapshot or starts the engine's jobs.
+    /// partly applied, installs a snapshot or starts any of the engine's jobs.
     fn start_background_work(&mut self, next_pass: &mut NextPass) -> Result<(), MemberFailure> {
         let Self { world, driver, upkeep, .. } = self;
         upkeep.space.prepare_segment(world, driver, self.settings.bounds.log_bytes as u64 / 2);
@@ -225,6 +226,7 @@ impl<W: World> Member<W> {
             world.spawn(async move { MemberEvent::LogRead(read.await) });
         }
         if driver.store().is_applying() {
+            upkeep.start_jobs_within_entry(world, driver, &self.settings.bounds);
             return Ok(());
         }
         // An installation ends a running defragmentation, whose files it replaces.

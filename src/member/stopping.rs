@@ -122,7 +122,10 @@ impl Stopping {
             return true;
         }
         // Cancel the engine's other jobs, so that the checkpoint gets the disk's whole bandwidth.
-        driver.store().engine().cancel(|kind| kind != JobKind::Checkpoint);
+        driver
+            .store()
+            .engine()
+            .cancel(|kind| !matches!(kind, JobKind::Checkpoint | JobKind::Spill));
         if !is_under_way {
             tracing::info!(log_bytes, "writing a checkpoint to speed up the next startup");
             upkeep.wants_checkpoint = true;

@@ -17,7 +17,7 @@ use crate::failure::MemberFailure;
 use crate::quota::QuotaWatch;
 use crate::raft::LogSize;
 use crate::reserve;
-use crate::settings::MemberSettings;
+use crate::settings::{MemberSettings, WorkBounds};
 use crate::waiters::MemberDriver;
 use crate::world::{Measurement, MemberEvent, World};
 
@@ -72,6 +72,16 @@ impl<D: Disk> MemberUpkeep<D> {
     /// Whether the member must take no further writes until a checkpoint has freed memory.
     pub(super) fn is_memory_full(&self, driver: &MemberDriver<impl Disk>) -> bool {
         self.checkpoints.is_memory_full(&driver.statistics())
+    }
+
+    /// Keeps entries of unbounded size from adding to the changes in memory faster than they are
+    /// written.
+    pub(super) fn limit_apply(&self, driver: &mut MemberDriver<D>) {
+        let sizes = driver.statistics();
+        let is_spilling =
+            sizes.spilled_bytes > 0 && driver.store().is_applying() && !self.space.is_short();
+        let lacks_memory = self.checkpoints.must_pause_long_entry(&sizes, is_spilling);
+        driver.apply_queue().set_lacks_memory(lacks_memory);
     }
 
     /// The pause between two proposals that lets the engine's jobs catch up. `None` if not needed.
@@ -130,6 +140,7 @@ impl<D: Disk> MemberUpkeep<D> {
             && (is_stopping
                 || self.space.is_full()
                 || self.space.is_short()
+                || engine.is_job_running(JobKind::Spill)
                 || driver.published().has_alarm(AlarmType::Nospace)
                 || self.quota.is_nearly_used() && driver.store().pending_compaction().is_some()
                 || engine.is_defragmenting()
@@ -170,6 +181,23 @@ impl<D: Disk> MemberUpkeep<D> {
         waits_for_watchers.then(|| now + WATCHERS_RECHECK_INTERVAL)
     }
 
+    /// Starts the jobs that bound the memory of a partly applied entry.
+    pub(super) fn start_jobs_within_entry(
+        &mut self,
+        world: &impl World<Disk = D>,
+        driver: &mut MemberDriver<D>,
+        bounds: &WorkBounds,
+    ) {
+        let now = world.now();
+        let sizes = driver.statistics();
+        let spill_bytes =
+            if self.checkpoints.waits_for_retry(now) { u64::MAX } else { bounds.heap_bytes };
+        let runs_max = if self.may_merge(now, &sizes) { bounds.runs } else { u64::MAX };
+        while let Some(job) = driver.next_job_within_entry(spill_bytes, runs_max) {
+            self.spawn_job(now, world, job, sizes.bytes_in_use);
+        }
+    }
+
     fn spawn_job(
         &mut self,
         now: Instant,
@@ -186,6 +214,18 @@ impl<D: Disk> MemberUpkeep<D> {
                     let result = Box::new(job.run(&disk).await);
                     let reserve = reserve::adjust(&disk, &result, bytes_in_use).await;
                     MemberEvent::CheckpointDone { done: result, reserve }
+                });
+                return;
+            }
+            JobKind::Spill => {
+                world.spawn(async move {
+                    let done = Box::new(job.run(&disk).await);
+                    if !done.has_found_no_space() {
+                        return MemberEvent::JobDone(done);
+                    }
+                    // It does the work of a checkpoint, so it gets the reserve too.
+                    let reserve = reserve::adjust(&disk, &done, bytes_in_use).await;
+                    MemberEvent::CheckpointDone { done, reserve }
                 });
                 return;
             }
@@ -258,7 +298,7 @@ impl<D: Disk> MemberUpkeep<D> {
             }
             Ok(_) | Err(EngineError::Canceled) => {}
             Err(ref full @ EngineError::Full { ref source, .. }) => {
-                if kind == JobKind::Checkpoint {
+                if matches!(kind, JobKind::Checkpoint | JobKind::Spill) {
                     let is_first_failure = !self.space.checkpoint_lacked_space();
                     RarePath::CheckpointOnFullDisk.mark_test_coverage();
                     self.space.record_checkpoint(Some((full, source)));

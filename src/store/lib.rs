@@ -126,7 +126,7 @@ pub use outcome::{CommandOutcome, CommandResponse};
 pub use prefetch::{LookUp, look_up_puts, prefetch, prefetch_leases, request_leaves};
 pub use range_scan::{RangeNext, RangeScan, RangeStart, RangeStep, RangeTail};
 pub use record::{KeyRecord, VersionRecord};
-pub use store::Store;
+pub use store::{BlockingSpill, Store};
 pub use tables::ExportedTable;
 pub use txn::{TxnRead, has_writes, is_read_only, is_serializable};
 pub use value::StoredValue;

@@ -1,11 +1,13 @@
 //! The store: owns the engine and the decoded state, applies entries, publishes views, and hands
 //! out background work.
 
+use std::fmt;
 use std::sync::Arc;
 use std::task::Poll;
 
 use urd_base::error::Rejected;
 use urd_base::ids::{Index, Revision, Term};
+use urd_base::limits;
 use urd_engine::{
     AllowedJobs, Checked, Damage, Disk, Engine, EngineError, EngineJob, EngineReader,
     EngineStatistics, JobKind, JobResult, JobStatistics,
@@ -39,6 +41,19 @@ use super::work::without_pausing;
 /// version.
 const ETCD_V2_CHANGES_MAX: u32 = 2;
 
+/// Lets [`Store::apply`] spill changes to files. See [`Engine::next_job_within_write`] for the limits.
+pub struct BlockingSpill {
+    pub spill_bytes: u64,
+    pub runs_max: u64,
+    pub run: Box<dyn FnMut(EngineJob) -> JobResult + Send + Sync>,
+}
+
+impl fmt::Debug for BlockingSpill {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("BlockingSpill").finish_non_exhaustive()
+    }
+}
+
 /// The state machine that applies raft entries. Only its owner writes; other threads read its
 /// published views.
 #[derive(Debug, Default)]
@@ -63,6 +78,7 @@ pub struct Store {
     look_ups: LookUps,
     lease_changes: Vec<LeaseChange>,
     auth_changes: Vec<auth::TokenChange>,
+    blocking_spill: Option<BlockingSpill>,
 }
 
 impl Store {
@@ -114,7 +130,36 @@ impl Store {
         term: Term,
         batch: &Batch,
     ) -> Checked<Vec<CommandOutcome>> {
-        without_pausing(|work| self.apply_slice(index, term, batch, work))
+        loop {
+            let work = &mut { limits::APPLY_WORK_PER_PASS };
+            let outcomes = self.apply_slice(index, term, batch, work)?;
+            self.spill_if_due()?;
+            if let Poll::Ready(outcomes) = outcomes {
+                return Ok(outcomes);
+            }
+        }
+    }
+
+    /// Bounds the memory of [`Store::apply`], for a replay of the log.
+    pub fn spill_with(&mut self, spill: BlockingSpill) {
+        self.blocking_spill = Some(spill);
+    }
+
+    fn spill_if_due(&mut self) -> Checked<()> {
+        while let Some(BlockingSpill { spill_bytes, runs_max, run }) = &mut self.blocking_spill
+            && let Some(job) = self.engine.next_job_within_write(*spill_bytes, *runs_max)
+        {
+            let result = run(job);
+            let kind = result.kind();
+            match (self.finish_job(result), &mut self.blocking_spill) {
+                (Ok(_), _) => {}
+                (Err(EngineError::Damaged(damage)), _) => return Err(self.remember_damage(damage)),
+                (Err(_), Some(spill)) if kind == JobKind::Merge => spill.runs_max = u64::MAX,
+                // The changes may still fit in memory. If the error lasts, a checkpoint reports it.
+                (Err(_), spill) => *spill = None,
+            }
+        }
+        Ok(())
     }
 
     /// Applies an entry until the [`work`](super::work) budget is spent. After `Pending`, the next
@@ -304,6 +349,12 @@ impl Store {
             "invariant: only compacted changes are removed"
         );
         self.engine.next_job(allowed)
+    }
+
+    /// See [`Engine::next_job_within_write`].
+    pub fn next_job_within_entry(&mut self, spill_bytes: u64, runs_max: u64) -> Option<EngineJob> {
+        self.check_no_damage().ok()?;
+        self.engine.next_job_within_write(spill_bytes, runs_max)
     }
 
     /// Begins a checkpoint, even if other background jobs are due. All applied entries must be

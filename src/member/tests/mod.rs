@@ -3,6 +3,7 @@
 mod cluster;
 mod disk_space;
 mod failover;
+mod long_writes;
 mod world;
 
 use std::time::Duration;

@@ -181,7 +181,8 @@ impl LogExecutor {
     /// one. The peer URLs of its flags count only if the store has none for it.
     async fn open_data(&self, archive: Option<ArchiveQueue>) -> Result<OpenedData, RunError> {
         let config = &self.prepared.config;
-        let mut data = OpenedData::open(&self.prepared, &self.raft_options, archive).await?;
+        let mut data =
+            OpenedData::open(&self.prepared, &self.raft_options, archive, self.bounds()).await?;
         if config.force_new_cluster {
             let peer_urls = url::texts(&config.initial_advertise_peer_urls);
             let own_member = ProtoMember { peer_urls, ..self.shared.startup.advertised.clone() };
@@ -318,6 +319,12 @@ impl LogExecutor {
         }
     }
 
+    fn bounds(&self) -> WorkBounds {
+        let heap_bytes = limits::checkpoint_heap_bytes(self.shared.memory_plan.store_changes);
+        let lease_bytes = self.shared.memory_plan.leases;
+        WorkBounds { heap_bytes, lease_bytes, ..WorkBounds::default() }
+    }
+
     fn member_settings(&self) -> MemberSettings {
         let config = &self.prepared.config;
         // The leader waits before raising the cluster version, as it does before a membership
@@ -327,8 +334,6 @@ impl LogExecutor {
         } else {
             limits::HEALTH_INTERVAL
         };
-        let heap_bytes = limits::checkpoint_heap_bytes(self.shared.memory_plan.store_changes);
-        let lease_bytes = self.shared.memory_plan.leases;
         MemberSettings {
             member: self.shared.identity.member,
             shards: self.shared.shards.cpus.len(),
@@ -359,7 +364,7 @@ impl LogExecutor {
             // The start id is random, so it doubles as the member's seed.
             random: self.raft_options.start_id,
             slow_request: config.monitoring.slow_request,
-            bounds: WorkBounds { heap_bytes, lease_bytes, ..WorkBounds::default() },
+            bounds: self.bounds(),
         }
     }
 }

@@ -4,18 +4,20 @@ use std::path::Path;
 use std::time::Duration;
 
 use crate::tasks::archiving::ArchiveFeed;
+use futures_lite::future::block_on;
 use urd_base::limits;
 use urd_base::random;
 use urd_formats::archive::ArchiveQueue;
 use urd_member::raft::replay::{self, ApplyObserver};
 use urd_member::raft::{self, Driver};
-use urd_member::{self as member, MemberFailure};
+use urd_member::{self as member, MemberFailure, WorkBounds};
 use urd_proto::etcdserverpb::Member;
 use urd_runtime as runtime;
 use urd_start::admission_io::forcing;
 use urd_start::data_dir::{CHECKPOINT_FILE, log_end, log_owner};
 use urd_start::{PreparedMember, RunError, bootstrap};
-use urd_store::Store;
+use urd_store::{BlockingSpill, Store};
+use urd_wal::disk::plain::PlainDisk;
 use urd_wal::{KnownEnd, Log, OpenError, Recovered};
 
 /// How often to try opening the log on a full disk. The kernel frees a killed process's files only
@@ -38,6 +40,7 @@ impl OpenedData {
         prepared: &PreparedMember,
         options: &raft::DriverOptions,
         archive: Option<ArchiveQueue>,
+        bounds: WorkBounds,
     ) -> Result<Self, RunError> {
         let PreparedMember { config, claim, cpus, .. } = prepared;
         let engine_dir = &config.engine_dir();
@@ -89,6 +92,14 @@ impl OpenedData {
                 .map_err(RunError::Replay)?;
             forcing::check_majority_is_lost(prepared, peer_urls).await?;
         }
+        let blocking_disk = PlainDisk::open(engine_dir)
+            .map_err(|source| RunError::EngineDir { directory: directory(), source })?;
+        store.spill_with(BlockingSpill {
+            // A running member has this much in memory while it spills, too.
+            spill_bytes: 2 * bounds.heap_bytes,
+            runs_max: bounds.runs,
+            run: Box::new(move |job| block_on(job.run(&blocking_disk))),
+        });
         let observer =
             archive.map(|queue| Box::new(ArchiveFeed::new(queue)) as Box<dyn ApplyObserver>);
         let replay_log = || Driver::open_with_observer(options, log, &recovered, store, observer);

@@ -37,6 +37,9 @@ pub(crate) struct ApplyQueue {
     /// their pages are prefetched.
     last_allowed_index: Index,
     pub(super) budget: ApplyBudget,
+    lacks_memory: bool,
+    /// Whether the next entry waits until `lacks_memory` ends.
+    awaits_memory: bool,
     /// Term and index of the log's last entry when this member started. Logins up to this entry
     /// create no auth tokens when they are replayed, because a restart must invalidate the tokens.
     last_entry_at_start: (Term, Index),
@@ -52,6 +55,8 @@ impl ApplyQueue {
             prepared: BTreeMap::new(),
             last_allowed_index: Index(u64::MAX),
             budget: ApplyBudget::UNLIMITED,
+            lacks_memory: false,
+            awaits_memory: false,
             last_entry_at_start: (last_term, last_index),
         }
     }
@@ -75,6 +80,7 @@ impl ApplyQueue {
         self.prepared.clear();
         self.bytes = 0;
         self.paused_entry = None;
+        self.awaits_memory = false;
     }
 
     /// Takes the decoded batch and key look-ups that were prefetched for `entry`. Drops those of
@@ -93,6 +99,13 @@ impl ApplyQueue {
     /// memory. Their outcomes and reads wait too. `u64::MAX` means no limit.
     pub(crate) fn set_limit(&mut self, limit: Index) {
         self.last_allowed_index = limit;
+    }
+
+    /// While memory lacks, an entry whose changes can be of any size neither begins nor continues.
+    /// Other entries go on, because the member bounds their sizes when it accepts them.
+    pub(crate) fn set_lacks_memory(&mut self, lacks_memory: bool) {
+        self.lacks_memory = lacks_memory;
+        self.awaits_memory &= lacks_memory;
     }
 
     /// Keeps an entry's decoded batch and key look-ups until it is applied. They are ignored if a
@@ -133,6 +146,11 @@ impl ApplyQueue {
             Some(prepared) => prepared,
             None => self.begin_entry(state.store(), entry)?,
         };
+        if self.lacks_memory && prepared.batch.is_unbounded() {
+            self.paused_entry = Some(prepared);
+            self.awaits_memory = true;
+            return Ok(Poll::Pending);
+        }
         // Nothing is published while an entry pauses, so it may pause only if all entries before it
         // are published. Otherwise it runs to its end if that certainly fits into a slice, or waits
         // for the next pass. A whole new slice is the measure, since the current one may be nearly
@@ -201,6 +219,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         // An entry may be held back for its prefetch, unless it is partly applied. A membership
         // change waits until its commit is durable.
         (index <= self.apply_queue.last_allowed_index || self.store().is_applying())
+            && !self.apply_queue.awaits_memory
             && self.cluster_changes.may_apply(index, self.writer.durable_write())
     }
 

@@ -91,6 +91,15 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         Some(job)
     }
 
+    /// The next job that bounds the memory of a partly applied entry.
+    pub(crate) fn next_job_within_entry(
+        &mut self,
+        spill_bytes: u64,
+        runs_max: u64,
+    ) -> Option<EngineJob> {
+        self.state.store_for_jobs().next_job_within_entry(spill_bytes, runs_max)
+    }
+
     /// Completes a background job of the storage engine, and trims the log after a checkpoint. A
     /// checkpoint that failed on a full disk leaves the log as it is, and can be tried again.
     ///
