@@ -11,23 +11,23 @@
 //!   [`AuthVersion`] has changed. If etcd does not report that, the leader compares names, roles
 //!   and permissions, and always takes a snapshot in the last comparison.
 
-use std::collections::{BTreeMap, HashSet, VecDeque};
+use std::collections::{HashSet, VecDeque};
 use std::time::{Duration, SystemTime};
 
+use futures_lite::future::yield_now;
 use urd_base::ids::{LeaseId, Revision};
 use urd_proto::etcdserverpb as pb;
 use urd_rpc::method::Method;
+use urd_store::View;
 use urd_store::auth::ROOT;
 use urd_store::gaps::Gaps;
-use urd_store::lease::Lease;
 use urd_store::migration::{MigratedCompaction, Phase, Settled, Step};
-use urd_store::{Checked, View};
 
 use super::copy::users_step;
 use super::entries::lease_steps;
 use super::host::{MigratingMember, MigrationMeasurement};
 use super::interruption::{Interruption, UntilInterrupted};
-use super::state::Replicator;
+use super::state::{LEASES_PER_SLICE, Replicator};
 use urd_api::migration::leases;
 use urd_api::migration::users::AuthVersion;
 
@@ -90,7 +90,7 @@ impl<M: MigratingMember> Replicator<M> {
                 self.wants_fragments.set(!self.wants_fragments.get());
                 return Err(Interruption::Silent);
             }
-            let lease_count = self.fail_if_damaged(all_leases(&self.member.view()))?.len();
+            let lease_count = self.fail_if_damaged(self.member.view().lease_count())? as usize;
             let extra_seconds = (lease_count / LEASES_PER_EXTRA_SECOND) as u64;
             next_comparison =
                 self.member.now() + COMPARISON_INTERVAL + Duration::from_secs(extra_seconds);
@@ -143,18 +143,18 @@ impl<M: MigratingMember> Replicator<M> {
     /// Copies the differences between etcd's leases and ours. Returns false if a lease that etcd
     /// lacks is still here, because the store keeps a lease while it has keys.
     async fn update_leases(&self, is_last_comparison: bool) -> Result<bool, Interruption> {
-        let local_leases = self.fail_if_damaged(all_leases(&self.member.view()))?;
-        let etcd_leases: pb::LeaseLeasesResponse =
-            self.client.unary(Method::LeaseLeases, pb::LeaseLeasesRequest {}).await?;
-        let etcd_leases: HashSet<LeaseId> =
-            etcd_leases.leases.iter().map(|lease| LeaseId(lease.id)).collect();
+        let view = self.member.view();
+        let etcd_leases = self.client.unary(Method::LeaseLeases, pb::LeaseLeasesRequest {}).await?;
         let ids_to_check =
-            self.next_leases_to_check(&local_leases, &etcd_leases, is_last_comparison);
+            self.next_leases_to_check(&view, etcd_leases, is_last_comparison).await?;
         let lease_times = self.client.link().lease_times(ids_to_check.clone()).await?;
         let mut updated = Vec::new();
         let mut removed_ids = Vec::new();
-        for (id, times) in ids_to_check.into_iter().zip(lease_times) {
-            let local = local_leases.get(&id).copied();
+        for ((id, times), count) in ids_to_check.into_iter().zip(lease_times).zip(1..) {
+            if count % LEASES_PER_SLICE == 0 {
+                yield_now().await;
+            }
+            let local = self.fail_if_damaged(view.lease(id))?;
             // A lease exists at etcd if it has a granted TTL, even with no time left: with writes
             // stopped, etcd cannot revoke it.
             if times.granted_ttl > 0 {
@@ -163,37 +163,53 @@ impl<M: MigratingMember> Replicator<M> {
                 removed_ids.push(id.0);
             }
         }
+        drop(view);
         self.propose_all(lease_steps(&updated, &removed_ids, self.member.request_bytes_max()))
             .await?;
-        let leases_after = self.fail_if_damaged(all_leases(&self.member.view()))?;
-        Ok(removed_ids.iter().all(|&id| !leases_after.contains_key(&LeaseId(id))))
+        let view = self.member.view();
+        for ids in removed_ids.chunks(LEASES_PER_SLICE) {
+            for id in ids {
+                if self.fail_if_damaged(view.lease(LeaseId(*id)))?.is_some() {
+                    return Ok(false);
+                }
+            }
+            yield_now().await;
+        }
+        Ok(true)
     }
 
     /// The sorted ids of the leases whose TTLs to fetch: those that may differ, and some others in
     /// turn.
-    fn next_leases_to_check(
+    async fn next_leases_to_check(
         &self,
-        local_leases: &BTreeMap<LeaseId, Lease>,
-        etcd_leases: &HashSet<LeaseId>,
+        view: &View,
+        etcd_leases: pb::LeaseLeasesResponse,
         is_last_comparison: bool,
-    ) -> Vec<LeaseId> {
-        let has_real_ttl =
-            |id: &&LeaseId| local_leases.get(id).is_some_and(|lease| !leases::is_uncertain(lease));
-        let without_ttl = etcd_leases.iter().filter(|id| !has_real_ttl(id));
+    ) -> Result<Vec<LeaseId>, Interruption> {
+        let mut only_at_etcd = HashSet::with_capacity(etcd_leases.leases.len());
+        for leases in etcd_leases.leases.chunks(LEASES_PER_SLICE) {
+            only_at_etcd.extend(leases.iter().map(|lease| LeaseId(lease.id)));
+            yield_now().await;
+        }
+        let mut ids_to_check = Vec::new();
         // Ask etcd again about the leases that its list lacks: the list comes from one member,
         // which may lag.
-        let unlisted = local_leases.keys().filter(|id| !etcd_leases.contains(id));
-        let mut ids_to_check: Vec<LeaseId> = without_ttl.chain(unlisted).copied().collect();
+        let compare = |id, lease| {
+            if !only_at_etcd.remove(&id) || leases::is_uncertain(&lease) {
+                ids_to_check.push(id);
+            }
+        };
+        self.for_each_lease(view, compare).await?;
+        ids_to_check.extend(only_at_etcd);
         // Also check some known leases: one may have been granted again with the same id and
         // another TTL.
-        let mut round_robin =
-            local_leases.range(self.next_lease_to_check.get()..).map(|(&id, _)| id);
         let recheck_count = if is_last_comparison { TTLS_COMPARED_LAST } else { TTLS_COMPARED };
-        ids_to_check.extend(round_robin.by_ref().take(recheck_count));
+        let first = self.next_lease_to_check.get();
+        let next = view.for_each_lease(first, recheck_count, |id, _| ids_to_check.push(id));
+        self.next_lease_to_check.set(self.fail_if_damaged(next)?.unwrap_or(LeaseId(i64::MIN)));
         ids_to_check.sort_unstable();
         ids_to_check.dedup();
-        self.next_lease_to_check.set(round_robin.next().unwrap_or(LeaseId(i64::MIN)));
-        ids_to_check
+        Ok(ids_to_check)
     }
 
     /// Copies etcd's users and roles if they have changed.
@@ -249,12 +265,4 @@ impl<M: MigratingMember> Replicator<M> {
         }
         Ok(true)
     }
-}
-
-fn all_leases(view: &View) -> Checked<BTreeMap<LeaseId, Lease>> {
-    let mut all = BTreeMap::new();
-    view.for_each_lease(LeaseId(i64::MIN), usize::MAX, |id, lease| {
-        all.insert(id, lease);
-    })?;
-    Ok(all)
 }

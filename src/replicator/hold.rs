@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use futures_lite::future::or;
 use urd_base::ids::LeaseId;
 use urd_base::throttle::Throttle;
+use urd_store::lease::Lease;
 use urd_store::migration::{Release, Step};
 
 use super::host::{MigratingMember, MigrationMeasurement};
@@ -47,23 +48,41 @@ impl<M: MigratingMember> Replicator<M> {
         }
     }
 
+    /// Also returns the held leases that `is_selected` accepts.
+    async fn count_held_leases(
+        &self,
+        is_selected: impl Fn(LeaseId) -> bool,
+    ) -> Result<(usize, Vec<LeaseId>), Interruption> {
+        let view = self.member.view();
+        let (mut count, mut selected) = (0, Vec::new());
+        if let Some(hold) = view.lease_hold() {
+            let visit = |id, lease: Lease| {
+                if hold.covers(lease.granted) {
+                    count += 1;
+                    selected.extend(is_selected(id).then_some(id));
+                }
+            };
+            self.for_each_lease(&view, visit).await?;
+        }
+        Ok((count, selected))
+    }
+
     /// Polls etcd for the held leases. Never returns.
     async fn release_held_leases(&self) {
         let mut earliest_expiries = HashMap::new();
         let mut warning_throttle = Throttle::new(WARNING_INTERVAL);
         loop {
-            let Ok(mut due_leases) = self.fail_if_damaged(self.member.view().held_leases()) else {
+            let now = self.member.now();
+            let is_due = |id| earliest_expiries.get(&id).is_none_or(|expiry| *expiry <= now);
+            let Ok((held_count, due_leases)) = self.count_held_leases(is_due).await else {
                 // The read has met a damaged file, and the member restarts for a repair.
                 return std::future::pending().await;
             };
-            let held_count = due_leases.len();
-            let now = self.member.now();
             self.member.measure(MigrationMeasurement::HeldLeases(held_count));
             if held_count == 0 {
                 // No lease will be held again, so idle until the caller drops this future.
                 return std::future::pending().await;
             }
-            due_leases.retain(|id| earliest_expiries.get(id).is_none_or(|expiry| *expiry <= now));
             for ids in due_leases.chunks(LEASES_PER_ENTRY) {
                 let Err(reason) = self.release_expired(ids, &mut earliest_expiries).await else {
                     continue;

@@ -3,15 +3,20 @@
 use std::cell::Cell;
 use std::time::{Duration, Instant};
 
+use futures_lite::future::yield_now;
 use urd_base::history::Timeline;
 use urd_base::ids::{Index, LeaseId, Revision, Term};
-use urd_store::Checked;
+use urd_store::lease::Lease;
 use urd_store::migration::{MigrationRecord, Phase, Step};
+use urd_store::{Checked, View};
 
 use super::host::{MigratingMember, MigrationMeasurement};
 use super::interruption::Interruption;
 use super::proposals::Proposals;
 use urd_api::migration::source::SourceClient;
+
+/// The replicator shares the log shard's thread, so it yields after this many leases.
+pub(crate) const LEASES_PER_SLICE: usize = 4096;
 
 pub(crate) const LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// Bounds of the exponential backoff after an error.
@@ -47,6 +52,21 @@ pub(crate) struct Position {
 impl<M: MigratingMember> Replicator<M> {
     pub(crate) fn fail_if_damaged<T>(&self, read: Checked<T>) -> Result<T, Interruption> {
         read.inspect_err(|damage| self.member.report_damage(damage)).map_err(Interruption::Damaged)
+    }
+
+    pub(crate) async fn for_each_lease(
+        &self,
+        view: &View,
+        mut visit: impl FnMut(LeaseId, Lease),
+    ) -> Result<(), Interruption> {
+        let mut first = LeaseId(i64::MIN);
+        while let Some(next) =
+            self.fail_if_damaged(view.for_each_lease(first, LEASES_PER_SLICE, &mut visit))?
+        {
+            first = next;
+            yield_now().await;
+        }
+        Ok(())
     }
 
     /// Counts the error, and keeps it for `urdctl migrate status` and `urdctl doctor`.
