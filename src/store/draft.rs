@@ -134,7 +134,7 @@ impl ResponseBuilder {
             last_change: writer.last_change(),
             change_count: writer.change_count(),
         });
-        ready!(writer.delete_range(request, work))?;
+        ready!(writer.delete_range(request, start.change_count, work))?;
         self.paused_deletion_start = None;
         let deleted = i64::from(writer.change_count() - start.change_count);
         if request.prev_kv && deleted > 0 {

@@ -193,14 +193,26 @@ impl<'a> KeyWriter<'a> {
         }
     }
 
-    /// Deletes the keys of a range in key order, until `work` is spent. The next call continues at
-    /// the first key still live.
+    /// The key of the last change, if the request has made more than `change_count`. A deletion
+    /// continues there, instead of searching its own tombstones for the next live key.
+    fn last_key_after(&self, change_count: u32) -> Checked<Option<Vec<u8>>> {
+        if self.change_count == change_count {
+            return Ok(None);
+        }
+        Ok(self.engine.change(self.last_change())?.map(|change| change.key.to_vec()))
+    }
+
+    /// Deletes the keys of a range in key order, until `work` is spent. The next call continues
+    /// there. `changes_before` is the request's number of changes before the first call.
     pub(super) fn delete_range(
         &mut self,
         request: &DeleteRangeRequest,
+        changes_before: u32,
         work: &mut usize,
     ) -> Poll<Checked<()>> {
-        let mut bounds = Unvisited::from(UserKeyBounds::new(&request.key, &request.range_end));
+        let last_deleted = self.last_key_after(changes_before)?;
+        let from = last_deleted.as_deref().unwrap_or(&request.key);
+        let mut bounds = Unvisited::from(UserKeyBounds::new(from, &request.range_end));
         spend(work, work::OPERATION_COST);
         self.delete_in_batches(work, |engine, keys_to_delete, work| {
             walk_newest(engine, &mut bounds, work, |live, work| {
@@ -212,12 +224,13 @@ impl<'a> KeyWriter<'a> {
 
     /// Deletes a lease's keys in key order, until `work` is spent.
     pub(super) fn delete_attached(&mut self, id: LeaseId, work: &mut usize) -> Poll<Checked<()>> {
-        // Each batch starts at the first attached key again: deleting a key also detaches it.
+        let mut from = self.last_key_after(0)?.unwrap_or_default();
         self.delete_in_batches(work, |engine, keys_to_delete, work| {
-            let mut attached_keys = lease::attached_keys(engine, id)?;
+            let mut attached_keys = lease::attached_keys_from(engine, id, &from)?;
             while let Some(user_key) = attached_keys.try_next()? {
                 if *work == 0 && !keys_to_delete.is_empty() {
                     RarePath::PausedRevocation.mark_test_coverage();
+                    from = user_key.to_vec();
                     return Poll::Pending;
                 }
                 let live =

@@ -38,6 +38,8 @@ pub const AUTH_IS_ENABLED: &str = "true";
 pub(crate) struct V2Progress {
     /// The key prefix of a removed directory whose contents are still to be removed.
     pending_contents: Option<Vec<u8>>,
+    /// The last key of those contents that was removed. Otherwise empty.
+    last_removed: Vec<u8>,
     outcome: Option<Box<Outcome>>,
     /// Number of `expire` events that the current expiry request has added.
     expire_events: u64,
@@ -121,7 +123,8 @@ impl V2Progress {
             // Collect a batch of nodes first, since the cursor borrows the engine. Each may also
             // have a record in the table of expirations.
             let mut batch = Vec::new();
-            let mut records = engine.cursor_in(prefix, prefix_end(prefix).into())?;
+            let from = prefix.max(&self.last_removed);
+            let mut records = engine.cursor_in(from, prefix_end(prefix).into())?;
             while *work > 0
                 && batch.len() < REMOVED_PER_BATCH
                 && let Some((key, value)) = records.try_next()?
@@ -130,6 +133,7 @@ impl V2Progress {
                 spend(work, work::DELETED_KEY_COST + key.len() + value.len());
                 batch.push((key.to_vec(), record.expiring_key(key)));
             }
+            self.last_removed = batch.last().map(|(key, _)| key.clone()).unwrap_or_default();
             if batch.is_empty() {
                 self.pending_contents = None;
             }
