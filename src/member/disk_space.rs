@@ -40,8 +40,6 @@ const SNAPSHOT_RETRY: Duration = Duration::from_secs(60);
 /// The checkpoints after which a shortage counts as a full disk. Each deletes the files that merges
 /// have replaced since the one before.
 const RECLAIMING_CHECKPOINTS: u32 = 5;
-/// The least time between two of them, in which merges run and removed files release their blocks.
-pub(super) const RECLAIMING_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Why a file could not be written.
 struct Lack {
@@ -58,6 +56,9 @@ impl Lack {
 /// Whether the log and the checkpoints find free space, and when to try again.
 #[derive(Default)]
 pub(super) struct DiskSpace {
+    /// The least time between two checkpoints that reclaim space. Meanwhile merges run, and removed
+    /// files release their blocks.
+    reclaiming_pause: Duration,
     is_preparing_segment: bool,
     /// When to try again, if the log's next segment could not be prepared.
     retry_segment_at: Option<Instant>,
@@ -77,6 +78,12 @@ pub(super) struct DiskSpace {
 }
 
 impl DiskSpace {
+    /// Reclaiming then takes about one `election_timeout`, which is well within that of a request.
+    pub(super) fn new(election_timeout: Duration) -> Self {
+        let reclaiming_pause = election_timeout / (RECLAIMING_CHECKPOINTS - 1);
+        Self { reclaiming_pause, ..Self::default() }
+    }
+
     pub(super) fn is_preparing_segment(&self) -> bool {
         self.is_preparing_segment
     }
@@ -99,7 +106,7 @@ impl DiskSpace {
 
     /// While space is reclaimed, the least time from the start of one checkpoint to the next.
     pub(super) fn reclaiming_interval(&self) -> Option<Duration> {
-        self.is_reclaiming().then(|| RECLAIMING_INTERVAL * self.fruitless_checkpoints.min(1))
+        self.is_reclaiming().then(|| self.reclaiming_pause * self.fruitless_checkpoints.min(1))
     }
 
     /// Whether it is not known yet if the disk has space for further writes.
@@ -290,7 +297,7 @@ impl DiskSpace {
         if error.is_full() {
             self.segment_lack = Some(Lack::new(&error, &error.source));
             if self.is_reclaiming() {
-                self.retry_segment_at = Some(world.now() + RECLAIMING_INTERVAL / 4);
+                self.retry_segment_at = Some(world.now() + self.reclaiming_pause / 4);
             }
             self.report_change(None);
         } else {

@@ -116,6 +116,7 @@ use crate::apply_timer::ApplyTimer;
 use crate::checkpoints::Checkpoints;
 use crate::commit_notices::CommitNotices;
 use crate::defragmentation::DefragmentationRequests;
+use crate::disk_space::DiskSpace;
 use crate::failure_detector::FailureDetector;
 use crate::health::Health;
 use crate::id_recorder::IdRecorder;
@@ -204,6 +205,7 @@ impl<W: World> Member<W> {
         let now = world.now();
         let checkpoints =
             Checkpoints::new(settings.checkpoint_entries, settings.bounds, settings.random);
+        let space = DiskSpace::new(settings.election_timeout);
         let mut member = Self {
             peer_events: PeerEvents::default(),
             commit_notices: CommitNotices::default(),
@@ -222,7 +224,7 @@ impl<W: World> Member<W> {
             apply_deadline: now,
             snapshots: Snapshots::default(),
             repair_offers: SnapshotOffers::default(),
-            upkeep: MemberUpkeep::new(disk, checkpoints, defragmentations),
+            upkeep: MemberUpkeep::new(disk, space, checkpoints, defragmentations),
             write_times: WriteTimes::default(),
             apply_timer: ApplyTimer::default(),
             stopping: Stopping::default(),

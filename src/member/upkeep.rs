@@ -12,7 +12,7 @@ use urd_wal::disk::Disk;
 
 use crate::checkpoints::{Checkpoints, THROTTLE_PAUSE_MAX};
 use crate::defragmentation::{DefragmentationRequests, DefragmentationStatus, Defragmenter};
-use crate::disk_space::{DiskSpace, RECLAIMING_INTERVAL};
+use crate::disk_space::DiskSpace;
 use crate::failure::MemberFailure;
 use crate::quota::QuotaWatch;
 use crate::raft::LogSize;
@@ -53,12 +53,13 @@ struct CompactionStartTimes {
 impl<D: Disk> MemberUpkeep<D> {
     pub(super) fn new(
         disk: D,
+        space: DiskSpace,
         checkpoints: Checkpoints,
         defragmentation_requests: Arc<DefragmentationRequests>,
     ) -> Self {
         Self {
             disk,
-            space: DiskSpace::default(),
+            space,
             quota: QuotaWatch::default(),
             checkpoints,
             wants_checkpoint: false,
@@ -306,10 +307,8 @@ impl<D: Disk> MemberUpkeep<D> {
                     // once.
                     let pause = if is_first_failure {
                         Duration::ZERO
-                    } else if self.space.is_reclaiming() {
-                        RECLAIMING_INTERVAL
                     } else {
-                        limits::CHECKPOINT_RETRY
+                        self.space.reclaiming_interval().unwrap_or(limits::CHECKPOINT_RETRY)
                     };
                     self.checkpoints.retry_at(now + pause);
                 } else {
