@@ -73,6 +73,9 @@ pub struct WorkBounds {
     /// A checkpoint begins once the store's changes that are not in its files yet take this much
     /// memory.
     pub heap_bytes: u64,
+    /// A partly applied entry spills those changes to files once they take this much memory, or
+    /// `heap_bytes` if that is less. Only the simulator lowers it.
+    pub spill_bytes: u64,
     /// The memory in which a leader times the leases. The cluster grants no more than fit on each
     /// of its voters.
     pub lease_bytes: u64,
@@ -97,6 +100,7 @@ impl Default for WorkBounds {
             entry_requests: limits::BATCH_REQUESTS_MAX,
             apply_work: limits::APPLY_WORK_PER_PASS,
             heap_bytes: limits::CHECKPOINT_HEAP_BYTES,
+            spill_bytes: u64::MAX,
             lease_bytes: u64::MAX,
             prepared_bytes: 8 << 10,
             log_bytes: 24 << 20,

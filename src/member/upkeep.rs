@@ -191,8 +191,11 @@ impl<D: Disk> MemberUpkeep<D> {
     ) {
         let now = world.now();
         let sizes = driver.statistics();
-        let spill_bytes =
-            if self.checkpoints.waits_for_retry(now) { u64::MAX } else { bounds.heap_bytes };
+        let spill_bytes = if self.checkpoints.waits_for_retry(now) {
+            u64::MAX
+        } else {
+            bounds.spill_bytes.min(bounds.heap_bytes)
+        };
         let runs_max = if self.may_merge(now, &sizes) { bounds.runs } else { u64::MAX };
         while let Some(job) = driver.next_job_within_entry(spill_bytes, runs_max) {
             self.spawn_job(now, world, job, sizes.bytes_in_use);

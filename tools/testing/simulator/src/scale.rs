@@ -51,6 +51,9 @@ impl Scale {
             scale.bounds.heap_bytes = rng.u64(4 << 10..32 << 10);
         }
         scale.is_varied = rng.u32(0..4) == 0;
+        if rng.bool() {
+            scale.bounds.spill_bytes = 1;
+        }
         scale
     }
 }
