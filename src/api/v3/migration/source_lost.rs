@@ -93,14 +93,17 @@ async fn limit_placeholders<N: LogAccess>(
     node: &Rc<N>,
     is_dry_run: bool,
 ) -> Result<Option<Check>, Status> {
-    let mut limited = Vec::new();
-    let listing =
-        node.published().view.for_each_lease(LeaseId(i64::MIN), usize::MAX, |id, lease| {
+    let view = node.published().view.clone();
+    let list = move || {
+        let mut limited = Vec::new();
+        let listing = view.for_each_lease(LeaseId(i64::MIN), usize::MAX, |id, lease| {
             if leases::is_placeholder(&lease) {
                 limited.push(leases::copied(id, UNKNOWN_TTL));
             }
         });
-    fail_if_damaged(&**node, listing)?;
+        listing.map(|_| limited)
+    };
+    let limited = fail_if_damaged(&**node, node.compute(list).await)?;
     if !is_dry_run {
         for chunk in limited.chunks(LEASES_PER_STEP) {
             propose_step(node, Step::Leases(Leases { set: chunk.to_vec(), gone: Vec::new() }))
