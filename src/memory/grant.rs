@@ -1,6 +1,7 @@
 //! The right to keep some bytes.
 
 use std::future::poll_fn;
+use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
@@ -24,6 +25,14 @@ pub struct Grant {
 /// More memory was asked for than anybody can get.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TooLarge;
+
+/// Why a call cannot [start again](Grant::resize_for_retry) with more memory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum NoRetry {
+    TooLarge,
+    /// Other calls keep so much while they wait that all of them might wait for each other.
+    Crowded,
+}
 
 impl Grant {
     #[inline]
@@ -82,18 +91,32 @@ impl Grant {
         }
         let account = self.account.clone();
         let _first = account.first_waiter().lock().await;
+        self.wait_in_pool(bytes).await
+    }
+
+    async fn wait_in_pool(&mut self, bytes: usize) -> Result<(), TooLarge> {
         let waiting = Waiting(self);
         poll_fn(|context| waiting.0.poll_resize(context, bytes)).await
     }
 
     /// For a call that has found that it needs at least `needed` bytes, and has freed all but `kept`
     /// to start again. Waits for twice as many, so that it repeats its work only a few times.
-    pub async fn resize_for_retry(&mut self, kept: usize, needed: usize) -> Result<(), TooLarge> {
+    pub async fn resize_for_retry(&mut self, kept: usize, needed: usize) -> Result<(), NoRetry> {
         RarePath::WorkStartedAgain.mark_test_coverage();
         self.shrink_to(kept);
-        let bytes_max = self.account.pool().grant_bytes_max(self.kind);
-        // The limit moves a little with the number of connections.
-        self.resize((2 * needed).min(bytes_max / 16 * 15).max(needed)).await
+        let pool = Arc::clone(self.account.pool());
+        let wanted = |bytes_max: usize| (2 * needed).min(bytes_max).max(needed);
+        let resized = if self.bytes == 0 {
+            // The limit moves a little with the number of connections.
+            self.resize(wanted(pool.grant_bytes_max(self.kind) / 16 * 15)).await
+        } else if self.try_resize(needed) {
+            Ok(())
+        } else {
+            let (_kept, bytes_max) = pool.keep_while_waiting(self.bytes, needed)?;
+            // An earlier call of its connection may be waiting for what this one keeps.
+            self.wait_in_pool(wanted(bytes_max)).await
+        };
+        resized.map_err(|TooLarge| NoRetry::TooLarge)
     }
 
     /// After `Pending`, the grant keeps its place in the queue until it is polled again or dropped,

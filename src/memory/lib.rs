@@ -18,7 +18,8 @@
 //! - The grants never exceed the pool.
 //! - Calls that stay within their connection's floor touch nothing that other connections use.
 //! - A call waits for memory only before it keeps any, or while it holds its request. Requests have
-//!   limited room, so what such a call waits for is freed without it.
+//!   limited room, so what such a call waits for is freed without it. A transaction that sorts also keeps
+//!   its operations, and is refused if too many others do.
 
 mod account;
 mod grant;
@@ -29,7 +30,7 @@ pub mod reaper;
 mod waiters;
 
 pub use self::account::Account;
-pub use self::grant::{Grant, TooLarge};
+pub use self::grant::{Grant, NoRetry, TooLarge};
 pub use self::kind::{Amounts, Kind};
 pub use self::plan::MemoryPlan;
 pub use self::pool::Pool;

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use super::grant::NoRetry;
 use super::kind::{Amounts, Kind};
 use super::waiters::{Ticket, Waiters};
 
@@ -23,7 +24,18 @@ pub struct Pool {
     /// Mirror `waiters`, so that taking and returning memory needs no lock while nobody waits.
     waiter_count: AtomicUsize,
     is_turn_of_oldest: Amounts<AtomicBool>,
+    /// The work that calls keep while they wait for more.
+    kept_by_waiters: AtomicUsize,
     refusals: AtomicU64,
+}
+
+/// Counts bytes as [kept by a waiter](Pool::keep_while_waiting) until it is dropped.
+pub(super) struct Kept<'a>(&'a Pool, usize);
+
+impl Drop for Kept<'_> {
+    fn drop(&mut self) {
+        self.0.kept_by_waiters.fetch_sub(self.1, SeqCst);
+    }
 }
 
 /// Who asks for memory, which decides how much must stay free.
@@ -57,6 +69,7 @@ impl Pool {
             waiters: Mutex::default(),
             waiter_count: AtomicUsize::new(0),
             is_turn_of_oldest: Amounts::default(),
+            kept_by_waiters: AtomicUsize::new(0),
             refusals: AtomicU64::new(0),
         }
     }
@@ -106,6 +119,24 @@ impl Pool {
     pub fn grant_bytes_max(&self, kind: Kind) -> usize {
         // The configuration limits the size of requests, and the largest one must pass.
         self.for_calls() / 16 * if kind == Kind::Requests { 12 } else { 7 }
+    }
+
+    /// Lets a call keep `kept` bytes of work while it waits for `needed`, if those fit beside what the
+    /// earlier ones keep. The latest of them can then always finish, and so all can. Also returns the
+    /// most that it may wait for.
+    pub(super) fn keep_while_waiting(
+        &self,
+        kept: usize,
+        needed: usize,
+    ) -> Result<(Kept<'_>, usize), NoRetry> {
+        // What the rule grants of the half that requests leave.
+        let bytes_max = self.for_calls() / 8 * 3;
+        if needed > bytes_max {
+            return Err(NoRetry::TooLarge);
+        }
+        let add = |others: usize| (others + needed <= bytes_max).then_some(others + kept);
+        let others = self.kept_by_waiters.fetch_update(SeqCst, SeqCst, add);
+        others.map(|others| (Kept(self, kept), bytes_max - others)).map_err(|_| NoRetry::Crowded)
     }
 
     /// The last bytes of the pool, which are kept for bytes that exist already.

@@ -51,6 +51,25 @@ impl Task {
 }
 
 #[test]
+fn calls_that_keep_memory_while_they_wait_do_not_wait_for_each_other() {
+    let pool = pool();
+    let retry =
+        |mut grant: Grant| Box::pin(async move { grant.resize_for_retry(64 * KIB, 4 * MIB).await });
+    let mut calls: Vec<_> = fill(&pool, Kind::Work, 64 * KIB).into_iter().map(retry).collect();
+    let context = &mut Context::from_waker(Waker::noop());
+    let mut outcomes = Vec::new();
+    while !calls.is_empty() {
+        let count = calls.len();
+        calls.retain_mut(|call| {
+            call.as_mut().poll(context).map(|it| outcomes.push(it)).is_pending()
+        });
+        assert!(calls.len() < count, "{count} calls wait for each other");
+    }
+    assert!(outcomes.contains(&Err(NoRetry::Crowded)));
+    assert!(outcomes.iter().filter(|it| it.is_ok()).count() > outcomes.len() / 2);
+}
+
+#[test]
 fn a_crowd_never_blocks_a_client_that_needs_less() {
     for kind in Kind::ALL {
         let pool = pool();

@@ -167,6 +167,23 @@ impl HeldView {
             }
         }
     }
+
+    /// Like [`Self::wait`], but gives up if the view needs a grant, for which others might be waiting
+    /// in turn.
+    pub(super) async fn wait_for_memory<T>(
+        &mut self,
+        node: &impl Tasks,
+        reader: &mut impl Movable,
+        granted: impl Future<Output = T>,
+    ) -> Result<T, Status> {
+        let mut granted = std::pin::pin!(granted);
+        while self.renew(node, reader).is_ok() && self.pinned_bytes() == 0 {
+            if let Some(outcome) = self.pause(node, granted.as_mut()).await? {
+                return Ok(outcome);
+            }
+        }
+        Err(ViewLost.into())
+    }
 }
 
 fn announce(node: &impl Tasks, checkpoint: u64) {

@@ -7,9 +7,10 @@
 use std::rc::Rc;
 use std::time::Instant;
 
+use urd_base::error::Unavailable;
 use urd_base::ids::Revision;
 use urd_base::limits;
-use urd_memory::{Grant, Kind};
+use urd_memory::{Grant, Kind, NoRetry};
 use urd_proto::etcdserverpb::ResponseHeader;
 use urd_rpc::fair::Share;
 use urd_rpc::reply::{Reply, SMALL_RESPONSE_BYTES, unless_cancelled};
@@ -38,6 +39,8 @@ enum Unsent {
     Cancelled,
     TooLarge,
     NoMemory,
+    /// Other calls have the memory, and this one cannot wait for it.
+    Crowded,
     Damaged,
 }
 
@@ -47,6 +50,7 @@ impl Unsent {
         let text = match (self, origin) {
             (Self::Cancelled, _) => return CANCELLED,
             (Self::Damaged, _) => return DAMAGED,
+            (Self::Crowded, ResponseOrigin::Read) => return Unavailable::TooManyRequests.into(),
             (Self::TooLarge, ResponseOrigin::Read) => format!(
                 "etcdserver: the range is larger than {max} bytes; ask for it in pages (limit)"
             ),
@@ -59,7 +63,7 @@ impl Unsent {
                 "urd: the request was applied (revision {revision}), but its response is larger \
                  than {max} bytes; read the keys in pages"
             ),
-            (Self::NoMemory, ResponseOrigin::Write) => format!(
+            (Self::NoMemory | Self::Crowded, ResponseOrigin::Write) => format!(
                 "urd: the request was applied (revision {revision}), but its response needs more \
                  memory than --memory-limit allows; read the keys in pages"
             ),
@@ -154,13 +158,17 @@ async fn measure<N: Tasks>(
                         .await;
                 }
                 let retry = work.resize_for_retry(needed_bytes(&read), needed);
-                match unless_cancelled(reply, view.wait(node, &mut read, retry)).await {
+                match unless_cancelled(reply, view.wait_for_memory(node, &mut read, retry)).await {
                     Ok(Ok(())) => {
                         start = read.sorts().then(|| read.clone());
                         continue;
                     }
                     Err(status) if status == CANCELLED => Unsent::Cancelled,
-                    Ok(Err(_)) | Err(_) => Unsent::NoMemory,
+                    Ok(Err(NoRetry::TooLarge)) => Unsent::NoMemory,
+                    Ok(Err(NoRetry::Crowded)) | Err(_) => {
+                        reply.account().pool().count_refusal();
+                        Unsent::Crowded
+                    }
                 }
             }
         };
