@@ -48,6 +48,8 @@ impl RaftlessMember {
             member: MemberId(1),
             limits: LIMITS,
             hub: WatchHub::new(1 << 14),
+            account: Default::default(),
+            slow_readers: Default::default(),
             publication: Arc::new(Publication::new(published(&store))),
             now: Instant::now(),
             request_timeout: LIMITS.request_timeout(),

@@ -70,7 +70,9 @@ impl ClientCall {
         let open =
             [Unavailable::TimedOut, Unavailable::LeaderFailed, Unavailable::TransferTimedOut];
         // The response to an applied write may be read from the files.
-        let is_open = open.map(Status::from).contains(status) || *status == DAMAGED;
+        let is_open = open.map(Status::from).contains(status)
+            || *status == DAMAGED
+            || status.message.starts_with("urd: the request was applied");
         if matches!(self, Self::Write(_)) && is_open {
             return ClientReply::Unknown;
         }

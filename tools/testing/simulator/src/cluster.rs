@@ -240,6 +240,7 @@ impl SimulatedCluster {
         let is_busy = !self.is_calm;
         let stops = self.may_stop_for_repair(id);
         if let Some(process) = self.process(id) {
+            ClusterChecker::Memory.check(process.shards.tick_memory(is_busy))?;
             process.tick(is_busy);
             if stops {
                 process.stop();
@@ -400,6 +401,7 @@ impl SimulatedCluster {
         self.operator.alarms += results.alarms;
         self.truth.v2_answered.extend(results.v2);
         self.truth.probes.extend(results.probes);
+        self.watchers.records.extend(results.watches);
         for (call, reply) in results.replies {
             let delay = self.rng.u64(20..500);
             let is_lost = self.rng.u32(0..200) < self.settings.links.lost_replies;

@@ -1,7 +1,7 @@
 //! The connection of one call: it carries the client's requests to a service, and records the
 //! service's responses.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -14,12 +14,15 @@ use urd_api::node::StateAccess;
 use urd_api::shard::{Shard, ShardHost};
 use urd_base::ids::Index;
 use urd_base::waker::WakerSlot;
+use urd_memory::Account;
 use urd_rpc::{
     Call, CallEvent, Cancelled, ClientInfo, Credentials, Encoded, Method, Proven, Reply,
     ReplyStream, Respond, Status,
 };
 
 use crate::host::SteppedHost;
+use crate::memory::connect;
+use crate::memory::link::{Link, Pace};
 
 /// The part of a large message that fits into a connection at once.
 const PART_BYTES: usize = 16 << 10;
@@ -46,8 +49,26 @@ struct Wire {
     is_stalled: bool,
     /// `None` if the client reads as fast as the service sends.
     lag: Option<Lag>,
+    /// `None` if the client's window has no limit.
+    link: Option<Link>,
+    account: Account,
+    method: Option<Method>,
     is_cancelled: bool,
+    /// The call has ended within a message, so a real client would get no status.
+    is_aborted: bool,
     service: WakerSlot,
+}
+
+impl Wire {
+    fn count_sent(&mut self, bytes: usize) {
+        if let Some(link) = self.link.as_mut().filter(|_| !self.is_cancelled) {
+            link.send(bytes);
+        }
+    }
+
+    fn free_bytes(&self) -> usize {
+        if self.is_stalled { 0 } else { self.link.as_ref().map_or(usize::MAX, Link::free_bytes) }
+    }
 }
 
 /// The effects of a client that is slow in reading earlier responses.
@@ -63,31 +84,56 @@ struct Lag {
 pub(super) struct ClientEnd(Rc<RefCell<Wire>>);
 
 impl ClientEnd {
-    /// Begins a call with a certificate of `user`. If the method streams its requests, `message` is
-    /// the first.
+    /// Prepares a call on the connection that has this account.
+    pub(super) fn on(connection: &Account) -> Self {
+        Self(Rc::new(RefCell::new(Wire { account: connection.for_call(), ..Wire::default() })))
+    }
+
+    pub(super) fn with_link(link: Link) -> Self {
+        let account = link.account().clone();
+        Self(Rc::new(RefCell::new(Wire { account, link: Some(link), ..Wire::default() })))
+    }
+
+    /// [Begins](Self::begin) a call on a new connection.
     pub(super) fn call(
+        shard: &Rc<Shard<SteppedHost>>,
+        user: &str,
+        method: Method,
+        message: Bytes,
+    ) -> Self {
+        Self::on(&connect(shard.state().account.pool())).begin(shard, user, method, message)
+    }
+
+    /// Begins the call with a certificate of `user`. If the method streams its requests, `message`
+    /// is the first.
+    pub(super) fn begin(
+        self,
         shard: &Rc<Shard<SteppedHost>>,
         user: &str,
         method: Method,
         mut message: Bytes,
     ) -> Self {
-        let client = Self::default();
+        self.0.borrow_mut().method = Some(method);
         if method.streams_requests() {
-            client.send(std::mem::take(&mut message));
+            self.send(std::mem::take(&mut message));
         }
-        let info = ClientInfo { common_name: Some(Arc::from(user)), ..ClientInfo::default() };
+        let (common_name, account) = (Some(Arc::from(user)), self.account());
+        let info = ClientInfo { common_name, account, ..ClientInfo::default() };
         let credentials = Credentials { token: None, client: Rc::new(info) };
-        let reply = client.reply(shard);
+        let reply = self.reply(shard);
         shard.call(Call { method, needs_leader: false, credentials, parent: None, message, reply });
-        client
+        self
     }
 
     /// The service's end of this call.
     pub(super) fn reply(&self, shard: &Rc<Shard<SteppedHost>>) -> Box<dyn Reply> {
+        let is_patient =
+            self.0.borrow().link.as_ref().is_some_and(|it| it.pace != Pace::Accelerating);
         Box::new(ServiceEnd {
             wire: Rc::clone(&self.0),
             shard: Rc::clone(shard),
-            deadline: shard.host().now() + shard.host().request_timeout(),
+            deadline: (!is_patient).then(|| shard.host().now() + shard.host().request_timeout()),
+            read_at: Cell::new(None),
             begun: None,
         })
     }
@@ -123,7 +169,26 @@ impl ClientEnd {
         self.change(|wire| {
             wire.is_cancelled = true;
             wire.has_sent_all = true;
+            wire.link.iter_mut().for_each(Link::discard_unread);
         });
+    }
+
+    pub(super) fn account(&self) -> Account {
+        self.0.borrow().account.clone()
+    }
+
+    pub(super) fn change_link<T>(&self, change: impl FnOnce(&mut Link) -> T) -> T {
+        self.change(|wire| change(wire.link.as_mut().expect("the call has a link")))
+    }
+
+    pub(super) fn describe(&self) -> String {
+        let Wire { method, link, is_cancelled, account, .. } = &*self.0.borrow();
+        let (pace, bytes) = (link.as_ref().map(|link| link.pace), account.held().total());
+        format!("{method:?} at {pace:?} with {bytes} bytes, cancelled: {is_cancelled}")
+    }
+
+    pub(super) fn is_aborted(&self) -> bool {
+        self.0.borrow().is_aborted
     }
 
     pub(super) fn is_cancelled(&self) -> bool {
@@ -141,10 +206,10 @@ impl ClientEnd {
         self.0.borrow().status.clone()
     }
 
-    fn change(&self, change: impl FnOnce(&mut Wire)) {
+    fn change<T>(&self, change: impl FnOnce(&mut Wire) -> T) -> T {
         let mut wire = self.0.borrow_mut();
-        change(&mut wire);
         wire.service.wake();
+        change(&mut wire)
     }
 }
 
@@ -159,7 +224,10 @@ struct ServiceEnd {
     wire: Rc<RefCell<Wire>>,
     shard: Rc<Shard<SteppedHost>>,
     /// The client of a unary call stops waiting then.
-    deadline: Instant,
+    deadline: Option<Instant>,
+    /// The newest published entry when the service last asked about congestion, which it does just
+    /// before it reads. The response may begin later, after a wait for memory.
+    read_at: Cell<Option<Index>>,
     begun: Option<BegunMessage>,
 }
 
@@ -193,8 +261,8 @@ impl Respond for ServiceEnd {
 }
 
 impl Reply for ServiceEnd {
-    fn account(&self) -> urd_memory::Account {
-        urd_memory::Account::default()
+    fn account(&self) -> Account {
+        self.wire.borrow().account.clone()
     }
 
     fn connection(&self) -> u64 {
@@ -206,7 +274,8 @@ impl Reply for ServiceEnd {
     }
 
     fn cancelled(&self) -> bool {
-        self.wire.borrow().is_cancelled || self.shard.host().now() > self.deadline
+        self.wire.borrow().is_cancelled
+            || self.deadline.is_some_and(|deadline| self.shard.host().now() > deadline)
     }
 
     fn poll_cancelled(&self, context: &mut Context<'_>) -> Poll<()> {
@@ -216,7 +285,14 @@ impl Reply for ServiceEnd {
     }
 
     fn congested(&self) -> bool {
-        self.wire.borrow().lag.is_some_and(|lag| self.shard.host().now() < lag.congested_until)
+        self.read_at.set(Some(self.index()));
+        let wire = self.wire.borrow();
+        wire.lag.is_some_and(|lag| self.shard.host().now() < lag.congested_until)
+            || wire.link.as_ref().is_some_and(Link::is_congested)
+    }
+
+    fn room(&self) -> usize {
+        self.wire.borrow().link.as_ref().map_or(usize::MAX, Link::room)
     }
 }
 
@@ -225,7 +301,7 @@ impl ReplyStream for ServiceEnd {
         if ReplyStream::poll_cancelled(self, context).is_ready() {
             return Poll::Ready(Err(Cancelled));
         }
-        if self.wire.borrow().is_stalled { Poll::Pending } else { Poll::Ready(Ok(())) }
+        if self.wire.borrow().free_bytes() == 0 { Poll::Pending } else { Poll::Ready(Ok(())) }
     }
 
     fn poll_cancelled(&mut self, context: &mut Context<'_>) -> Poll<()> {
@@ -243,22 +319,25 @@ impl ReplyStream for ServiceEnd {
 
     fn send(&mut self, message: Encoded) {
         assert!(self.begun.is_none(), "a message ends before the next one begins");
-        self.wire.borrow_mut().responses.push_back((message.into_payload(), self.index()));
+        let mut wire = self.wire.borrow_mut();
+        wire.count_sent(message.payload_len());
+        wire.responses.push_back((message.into_payload(), self.index()));
     }
 
     fn begin_message(&mut self, bytes: u32) {
         assert!(self.begun.is_none(), "a message ends before the next one begins");
-        let bytes = bytes as usize;
-        self.begun = Some(BegunMessage { bytes, parts: BytesMut::new(), index: self.index() });
+        let (bytes, index) = (bytes as usize, self.read_at.take().unwrap_or_else(|| self.index()));
+        self.begun = Some(BegunMessage { bytes, parts: BytesMut::new(), index });
     }
 
     fn poll_capacity(&mut self, context: &mut Context<'_>) -> Poll<Result<usize, Cancelled>> {
         let bytes = self.wire.borrow().lag.map_or(PART_BYTES, |lag| lag.part_bytes);
-        self.poll_ready(context).map_ok(|()| bytes)
+        self.poll_ready(context).map_ok(|()| bytes.min(self.wire.borrow().free_bytes()))
     }
 
     fn send_part(&mut self, part: Bytes) {
         let begun = self.begun.as_mut().expect("a part belongs to a message");
+        self.wire.borrow_mut().count_sent(part.len());
         begun.parts.extend_from_slice(&part);
         assert!(begun.parts.len() <= begun.bytes, "a message has the length that was announced");
         if let Some(whole) = self.begun.take_if(|begun| begun.parts.len() == begun.bytes) {
@@ -267,6 +346,8 @@ impl ReplyStream for ServiceEnd {
     }
 
     fn finish(self: Box<Self>, status: Status) {
-        self.wire.borrow_mut().status = Some(CallStatus::Sent(status, self.index()));
+        let mut wire = self.wire.borrow_mut();
+        wire.is_aborted = self.begun.is_some();
+        wire.status = Some(CallStatus::Sent(status, self.index()));
     }
 }

@@ -39,6 +39,9 @@
 //! In a quarter of the seeds, clients also send [`varied`] requests, with compressed values and
 //! responses in parts, and [`probes`] read leases and v2's keys, and log in.
 //!
+//! In a third of the seeds, members have a tiny pool of [`memory`], for which slow, stalled and
+//! greedy readers compete with the other clients.
+//!
 //! Half of the seeds have a [`Sequel`]: a restore from a backup, an inspection of the stopped
 //! members' files, or a migration of the data to standby clusters (`cluster/with_standbys`).
 //! Each copy must have the changes that its original has published (`contents`).
@@ -70,6 +73,7 @@ mod job;
 mod load;
 mod lockers;
 mod member;
+mod memory;
 mod network;
 mod operator_calls;
 mod planted;

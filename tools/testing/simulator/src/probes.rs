@@ -42,8 +42,8 @@ pub(super) enum ProbeResult {
 
 #[derive(Debug)]
 pub(super) enum V3Response {
-    /// All pieces of a `RangeStream`, merged.
-    Stream(RangeRequest, RangeResponse),
+    /// The pieces of a `RangeStream` are merged.
+    Range(RangeRequest, RangeResponse),
     TimeToLive(LeaseTimeToLiveResponse),
     Leases(LeaseLeasesResponse),
     Login {
@@ -135,15 +135,12 @@ impl Probe {
         if !is_answered {
             return None;
         }
-        Some(V3Response::Stream(request, response.range_response.unwrap_or_default()))
+        Some(V3Response::Range(request, response.range_response.unwrap_or_default()))
     }
 
     /// Requests the keys of a lease that this member knows.
     async fn time_to_live(&mut self, user: &'static str) -> Option<V3Response> {
-        let mut ids = Vec::new();
-        let view = self.shard.published().view.clone();
-        view.for_each_lease(LeaseId(0), usize::MAX, |id, _| ids.push(id.0)).ok()?;
-        let request = LeaseTimeToLiveRequest { id: self.rng.choice(ids)?, keys: true };
+        let request = keys_of_lease(any_lease(&self.shard, &mut self.rng)?);
         let call = OperatorCall::new(Method::LeaseTimeToLive, &request);
         let EndedCall::<LeaseTimeToLiveResponse> { status, response, index } =
             self.call(user, call).await;
@@ -181,6 +178,17 @@ impl Probe {
     }
 }
 
+pub(super) fn any_lease(shard: &Rc<Shard<SteppedHost>>, rng: &mut Rng) -> Option<i64> {
+    let mut ids = Vec::new();
+    let view = shard.published().view.clone();
+    view.for_each_lease(LeaseId(0), usize::MAX, |id, _| ids.push(id.0)).ok()?;
+    rng.choice(ids)
+}
+
+pub(super) fn keys_of_lease(id: i64) -> LeaseTimeToLiveRequest {
+    LeaseTimeToLiveRequest { id, keys: true }
+}
+
 impl V3Response {
     /// Compares the response with the model of all revisions, and with the clients' grants of
     /// leases in `history`.
@@ -190,7 +198,7 @@ impl V3Response {
         history: &[ClientOperation],
     ) -> Result<(), String> {
         let is_right = match self {
-            Self::Stream(request, response) => is_range_right(request, response, model),
+            Self::Range(request, response) => is_range_right(request, response, model),
             Self::TimeToLive(response) => is_lease_right(response, model, history),
             Self::Leases(response) => are_leases_right(response, model, history),
             Self::Login { is_password_right: true, status } => {

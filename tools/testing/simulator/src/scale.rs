@@ -19,6 +19,8 @@ pub struct Scale {
     /// Whether clients also send varied requests and probes, and lag in reading responses. Members
     /// then compress long values.
     pub is_varied: bool,
+    /// Each member's memory for clients. With a limit, a crowd of readers competes for it.
+    pub pool_bytes: Option<u64>,
 }
 
 /// The size of a background load.
@@ -54,6 +56,8 @@ impl Scale {
         if rng.bool() {
             scale.bounds.spill_bytes = 1;
         }
+        scale.pool_bytes =
+            (rng.u32(0..3) == 0).then(|| draw(&mut rng, 128 << 10, 512 << 10) as u64);
         scale
     }
 }

@@ -271,6 +271,19 @@ pub const ALL: &[Scenario] = &[
         settings.faults.kill = 3;
         settings.faults.defragment = 3;
     }),
+    Scenario::new("clients-compete-for-memory", |settings| {
+        settings.members = 1;
+        settings.scale.pool_bytes = Some(128 << 10);
+        settings.scale.load =
+            Some(LoadShape { keys: 200, prefix_bytes: 100, requests: 40, one_in: 2 });
+        settings.tick = 100 * MILLISECOND;
+        settings.patience = 40 * settings.tick;
+        settings.duration = 200 * settings.tick;
+        settings.clients = 3;
+        settings.think = 2 * settings.tick;
+        settings.checkpoint_entries = 20;
+        settings.faults = Faults::default();
+    }),
     Scenario::new("a-backup-is-restored", |settings| {
         settings.duration = settings.duration.min(2 * SECOND);
         settings.users = true;

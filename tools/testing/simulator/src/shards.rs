@@ -21,10 +21,12 @@ use urd_api::shard::{Publication, ShardHost};
 use urd_api::v3::watch::WatchHub;
 use urd_base::error::{Rejected, Unavailable};
 use urd_base::ids::{Index, MemberId, Revision};
+use urd_checkers::watching::WatchRecord;
 use urd_member::defragmentation::DefragmentationRequests;
 use urd_member::repair::StartStage;
 use urd_member::{MemberEvent, MemberSettings, ShardRequest, ShardResponse};
 use urd_proto::etcdserverpb::{HashKvResponse, Member as Record, RangeRequest};
+use urd_rpc::status::CANCELLED;
 use urd_rpc::{Method, Status};
 use urd_store::auth::ROOT;
 use urd_store::command::{BatchBuilder, Command};
@@ -35,12 +37,14 @@ use super::access::Judged;
 use super::calls::{self, CallId, ClientCall, ClientReply};
 use super::connection::{CallStatus, ClientEnd};
 use super::lockers;
+use super::memory::crowd::Crowd;
+use super::memory::{MemberMemory, connect};
 use super::operator_calls::OperatorCall;
 use super::probes::{Probe, ProbeResult, ProbeResults};
 use super::restarter::SimulatedRestarter;
 use super::settings::{Canary, Settings, TXN_OPS};
 use super::sites::{Site, Sites};
-use super::v2::{AcknowledgedChange, serve_as_root};
+use super::v2::{self, AcknowledgedChange, serve_as_root};
 use crate::host::{HostedShard, LIMITS, ShardParts};
 
 /// The sender of a request.
@@ -81,6 +85,8 @@ pub(super) struct ShardResults {
     pub(super) reads: Vec<Judged>,
     /// Alarms that were raised because the quota is used up.
     pub(super) alarms: u64,
+    /// The watches of the [`Crowd`] that have ended.
+    pub(super) watches: Vec<WatchRecord>,
 }
 
 pub(super) struct Shards {
@@ -99,6 +105,14 @@ pub(super) struct Shards {
     pub(super) scrubs: Arc<Scrubs>,
     pub(super) defragmentations: Arc<DefragmentationRequests>,
     restarter: Rc<SimulatedRestarter>,
+    /// `None` if memory has no limit.
+    contention: Option<Contention>,
+}
+
+struct Contention {
+    memory: MemberMemory,
+    crowd: Crowd,
+    rng: Rng,
 }
 
 pub(super) struct ShardsStart {
@@ -136,6 +150,14 @@ impl Shards {
         let has_small_outboxes = sites.acts(Site::SmallOutbox);
         let scrubs = Arc::<Scrubs>::default();
         let defragmentations = Arc::<DefragmentationRequests>::default();
+        let contention = settings.scale.pool_bytes.map(|bytes| {
+            // Each process of a member draws differently.
+            let applied = publication.load().view.applied().0;
+            let mut rng = Rng::with_seed(settings.seed ^ seed.rotate_left(48) ^ applied << 24);
+            let (memory, crowd) = (MemberMemory::new(bytes, rng.fork()), Crowd::new(rng.fork()));
+            Contention { memory, crowd, rng }
+        });
+        let memory = contention.as_ref().map(|it| &it.memory);
         let start = |_| {
             let restarter = Rc::clone(restarter);
             let mut hub = WatchHub::new(if splits_responses { 1 } else { usize::MAX });
@@ -146,6 +168,8 @@ impl Shards {
                 member: of_member.member,
                 limits,
                 hub,
+                account: memory.map(|it| connect(&it.pool)).unwrap_or_default(),
+                slow_readers: memory.map(MemberMemory::slow_readers).unwrap_or_default(),
                 publication: Arc::clone(publication),
                 now,
                 request_timeout: of_member.request_timeout,
@@ -170,7 +194,34 @@ impl Shards {
             scrubs,
             defragmentations,
             restarter: Rc::clone(restarter),
+            contention,
         }
+    }
+
+    /// Lets slow clients read, and runs the reaper. With `is_busy` new clients arrive.
+    pub(super) fn tick_memory(&mut self, is_busy: bool) -> Result<(), String> {
+        let Some(Contention { memory, crowd, rng }) = &mut self.contention else { return Ok(()) };
+        let shard = &self.shards[rng.usize(..self.shards.len())].shard;
+        memory.tick(shard.host().now(), is_busy)?;
+        crowd.tick(shard.published().view.revision().0, is_busy, memory, &mut self.results)?;
+        if !is_busy || shard.published().leader.is_none() || shard.is_draining() {
+            return Ok(());
+        }
+        crowd.arrive(shard, memory);
+        if self.settings.has_v2_clients && !self.settings.space.is_bounded() {
+            match (rng.u32(0..60), rng.fork()) {
+                (0, _) => self.request_v2(v2::long_write()),
+                (1..6, rng) => self.probe(rng),
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// Describes the memory, if calls still hold some or wait for it.
+    pub(super) fn busy_memory(&self) -> Option<String> {
+        let Contention { memory, crowd, .. } = self.contention.as_ref()?;
+        (!memory.is_idle() || !crowd.is_empty()).then(|| memory.describe())
     }
 
     /// The shard for the requests of the member itself, and of operators.
@@ -199,7 +250,8 @@ impl Shards {
         let nth = id as usize % self.shards.len();
         let linked = &mut self.shards[nth];
         let (method, message) = call.encode();
-        let client = ClientEnd::call(&linked.shard, admitted, method, message);
+        let client = self.contention.as_mut().map(|it| it.memory.open_ordinary());
+        let client = client.unwrap_or_default().begin(&linked.shard, admitted, method, message);
         client.close_sending();
         if self.settings.scale.is_varied {
             client.lag_at_times(linked.shard.host().now(), self.settings.seed ^ id.rotate_left(32));
@@ -404,6 +456,7 @@ impl Shards {
             }
             Requester::Operator(_) | Requester::Nobody => return,
         };
+        let status = if client.is_aborted() { CANCELLED } else { status };
         let response = client.receive();
         // A response in parts may end after later entries.
         let index = response.as_ref().map_or(index, |(_, begun)| *begun);

@@ -117,6 +117,26 @@ fn small_sizes_and_a_load_reach_the_paths_of_large_stores() {
     }
 }
 
+/// The cluster checks itself that all clients who read finish, and that the grants add up.
+#[test]
+fn clients_that_compete_for_memory_wait_spill_and_are_reaped() {
+    let scenario = scenarios::Scenario::find("clients-compete-for-memory").expect("it is there");
+    let run = |seed| run(scenario.settings(seed)).unwrap_or_else(|it| panic!("seed {seed}: {it}"));
+    let mut sum = super::SimulationReport::default();
+    (0..8).for_each(|seed| sum += &run(seed));
+    for path in [
+        RarePath::WaitForMemory,
+        RarePath::TurnOfOldestWaiter,
+        RarePath::WorkStartedAgain,
+        RarePath::StalledClientEnded,
+        RarePath::ViewPinned,
+        RarePath::ResponseSpilled,
+    ] {
+        assert!(sum.paths.count(path).runs > 0, "no {path:?} in {:?}", sum.paths);
+    }
+    assert_eq!(run(0), run(0));
+}
+
 #[test]
 fn a_seed_gives_the_same_run_every_time() {
     let run = || run(Settings::of(7, None)).expect("nothing is violated");

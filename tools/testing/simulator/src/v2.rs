@@ -16,6 +16,7 @@ use bytes::Bytes;
 use fastrand::Rng;
 use http::{Method, Request, Response};
 use serde_json::{Map, Value, json};
+use urd_api::node::StateAccess;
 use urd_api::shard::Shard;
 use urd_base::rfc3339::Rfc3339Time;
 use urd_rpc::{Body, ClientInfo, Scope};
@@ -24,6 +25,7 @@ use urd_store::auth::ROOT;
 use urd_store::v2::{EventNode, V2Event};
 
 use crate::host::SteppedHost;
+use crate::memory::connect;
 
 /// All events are kept, so that each acknowledged one can be found; unless there is a quota.
 pub(super) const HISTORY: u64 = 1 << 20;
@@ -76,6 +78,11 @@ fn any_request(rng: &mut Rng) -> Request<Bytes> {
     request(method, path, &query)
 }
 
+/// Sets a value that is long enough to need a grant, as do the listings that include it.
+pub(super) fn long_write() -> Request<Bytes> {
+    request(&Method::PUT, "/d/long", &format!("value={}", "x".repeat(4200)))
+}
+
 /// Requests that delete all nodes.
 pub(super) fn delete_all() -> impl Iterator<Item = Request<Bytes>> {
     let top_level = PATHS.iter().filter(|path| path.matches('/').count() == 1);
@@ -92,7 +99,9 @@ pub(super) async fn serve_as_root(
     shard: &Rc<Shard<SteppedHost>>,
     request: Request<Bytes>,
 ) -> Response<Body> {
-    let client = ClientInfo { common_name: Some(Arc::from(ROOT)), ..ClientInfo::default() };
+    let account = connect(shard.state().account.pool());
+    let client =
+        ClientInfo { common_name: Some(Arc::from(ROOT)), account, ..ClientInfo::default() };
     urd_api::http::serve(shard, Scope::Clients, &Rc::new(client), request).await
 }
 

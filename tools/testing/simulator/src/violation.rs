@@ -20,6 +20,8 @@ pub enum ClusterChecker {
     Permissions,
     /// A quota refuses only requests that need space.
     Quota,
+    /// Grants stay within the pool, and the reaper ends only stalled clients whose memory is needed.
+    Memory,
     /// All members, and all processes of one member, have the same data at the same index.
     EqualData,
     /// In the end each store is consistent in itself, and has the acknowledged events of v2.

@@ -134,8 +134,8 @@ impl SimulatedCluster {
         )))
     }
 
-    /// Whether there is a leader, and all members run, vote, have applied the same entries and have
-    /// sound files.
+    /// Whether there is a leader, and all members run, vote, have applied the same entries, have
+    /// sound files, and have finished the calls of slow clients.
     fn is_healthy(&self) -> bool {
         let processes = || self.members.values().filter_map(|it| it.process.as_ref());
         let Some(leader) = processes().find(|process| process.leads()) else { return false };
@@ -153,6 +153,7 @@ impl SimulatedCluster {
             && leader.view.alarms(AlarmType::None).is_empty()
             && leader.driver().node().last_index() == leader.view.applied()
             && self.clients.under_way.is_empty()
+            && processes().all(|process| process.shards.busy_memory().is_none())
     }
 
     pub(super) fn describe(&self) -> String {
@@ -185,6 +186,7 @@ impl SimulatedCluster {
                 (None, None) => format!("{id} is down"),
             };
             texts.push(text);
+            texts.extend(member.process.as_ref().and_then(|it| it.shards.busy_memory()));
         }
         texts.push(format!("{} calls under way", self.clients.under_way.len()));
         texts.join("; ")

@@ -569,7 +569,7 @@ fn migration_settings(main: &Settings, members: u64, rng: &mut Rng) -> Settings 
         has_v2_clients: false,
         faults,
         space: Space::default(),
-        scale: Scale { load: None, is_varied: false, ..main.scale },
+        scale: Scale { load: None, is_varied: false, pool_bytes: None, ..main.scale },
         sequel: None,
         ..main.clone()
     }

@@ -19,6 +19,7 @@ use urd_api::node::Tasks;
 use urd_api::node::{ApiMeasurement, StateAccess};
 use urd_api::scrubs::Scrubs;
 use urd_api::shard::{HostUpkeep, Publication, Shard, ShardHost, WatcherProgress};
+use urd_api::slow_readers::SlowReaders;
 use urd_api::state::ShardState;
 use urd_api::v3::watch::WatchHub;
 use urd_base::error::Unavailable;
@@ -29,6 +30,7 @@ use urd_base::progress::Operations;
 use urd_base::traffic::PeerTraffic;
 use urd_member::ShardRequest;
 use urd_member::defragmentation::{DefragmentationRequests, DefragmentationStatus};
+use urd_memory::Account;
 use urd_rpc::Call;
 use urd_rpc::Method;
 use urd_rpc::fair::Turns;
@@ -71,6 +73,9 @@ pub struct ShardParts {
     pub member: MemberId,
     pub limits: ServiceLimits,
     pub hub: WatchHub,
+    /// The shard's own account. Its clients get theirs in the same pool.
+    pub account: Account,
+    pub slow_readers: SlowReaders,
     pub publication: Arc<Publication>,
     pub now: Instant,
     pub request_timeout: Duration,
@@ -106,7 +111,9 @@ pub struct HostedShard(Rc<Shard<SteppedHost>>);
 
 impl HostedShard {
     pub fn start(parts: ShardParts) -> Self {
-        let ShardParts { member, limits, hub, publication, now, request_timeout, tick, .. } = parts;
+        let ShardParts { member, limits, mut hub, publication, now, request_timeout, tick, .. } =
+            parts;
+        hub.count_in(parts.account.clone());
         let tokens = Tokens::Simple { ttl: Duration::from_secs(300) };
         let slow = Arc::new(SlowLog::new(Duration::MAX, Duration::MAX));
         let state = ShardState {
@@ -119,8 +126,8 @@ impl HostedShard {
             slow_calls: Rc::new(SlowCalls::new(slow)),
             sampler: Rc::default(),
             usage_scans: Cell::new(0),
-            account: Default::default(),
-            slow_readers: Default::default(),
+            account: parts.account,
+            slow_readers: parts.slow_readers,
             queue_key_lanes: Default::default(),
             watchers: RefCell::new(hub),
             v2_watchers: RefCell::default(),

@@ -61,6 +61,8 @@ fn change_log_level(store: &Store) -> (StatusCode, bool) {
         member: MemberId(1),
         limits: LIMITS,
         hub: WatchHub::new(1 << 14),
+        account: Default::default(),
+        slow_readers: Default::default(),
         publication: Arc::new(Publication::new(Published::of_store(store))),
         now: Instant::now(),
         request_timeout: LIMITS.request_timeout(),
