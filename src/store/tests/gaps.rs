@@ -264,12 +264,8 @@ fn unconfirmed_writes_keep_their_outcomes_and_get_revisions_above_the_gap() {
     let found = view.range(&range("a", "\0")).unwrap().unwrap().kvs;
     let found =
         found.iter().map(|it| (&it.value[..], it.create_revision, it.mod_revision, it.lease));
-    let expected: [(&[u8], _, _, _); 4] = [
-        (b"2", 2, end + 1, 0),
-        (b"v", 5, 5, 0),
-        (b"1", 9, end + 2, 7),
-        (b"2", 8, end + 3, 7),
-    ];
+    let expected: [(&[u8], _, _, _); 4] =
+        [(b"2", 2, end + 1, 0), (b"v", 5, 5, 0), (b"1", 9, end + 2, 7), (b"2", 8, end + 3, 7)];
     assert_eq!(found.collect::<Vec<_>>(), expected);
     let read_at =
         |revision| view.range(&RangeRequest { revision, ..range("a", "") }).unwrap().err();

@@ -1,6 +1,7 @@
 //! Encoded events, and the responses with them.
 
 use std::rc::Rc;
+use std::task::{Context, Poll, ready};
 
 use bytes::{Bytes, BytesMut};
 use prost::Message;
@@ -8,6 +9,8 @@ use urd_base::ids::Revision;
 use urd_memory::{Account, Grant, Kind};
 use urd_proto::etcdserverpb::WatchResponse;
 use urd_rpc::encoded::Encoded;
+use urd_rpc::reply::{Cancelled, ReplyStream};
+use urd_rpc::status::{Code, Status};
 use urd_store::watch::{EventField, WatchedChange};
 use urd_store::{Checked, View};
 
@@ -110,10 +113,53 @@ impl Outgoing {
     pub fn payload_len(&self) -> usize {
         self.head.payload_len() + self.events.len()
     }
+
+    /// Sends the response without its shared events, and returns those. An error ends the stream.
+    pub fn send_head(self, stream: &mut dyn ReplyStream) -> Result<UnsentEvents, Status> {
+        if self.events.is_empty() {
+            stream.send(self.head);
+            return Ok(UnsentEvents::default());
+        }
+        let bytes = u32::try_from(self.payload_len()).map_err(|_| {
+            let text = "etcdserver: the events of one revision are larger than a message";
+            Status::new(Code::ResourceExhausted, text)
+        })?;
+        stream.begin_message(bytes);
+        if stream.wants_preview() {
+            stream.preview_part(self.head.payload());
+            stream.preview_part(&self.events);
+        }
+        stream.send_part(self.head.into_payload());
+        Ok(UnsentEvents(self.events))
+    }
 }
 
 impl From<Encoded> for Outgoing {
     fn from(head: Encoded) -> Self {
         Self { head, events: Bytes::new() }
+    }
+}
+
+/// The rest of a long response. It stays here, where streams share it, until the client can take
+/// it: in the connection, each stream's copy would need a grant.
+#[derive(Debug, Default)]
+pub struct UnsentEvents(Bytes);
+
+impl UnsentEvents {
+    /// Ready once everything is sent.
+    pub fn poll_send(
+        &mut self,
+        stream: &mut dyn ReplyStream,
+        context: &mut Context<'_>,
+    ) -> Poll<Result<(), Cancelled>> {
+        while !self.0.is_empty() {
+            let capacity = ready!(stream.poll_capacity(context))?;
+            // An empty rest would still keep the buffer.
+            let is_last = capacity >= self.0.len();
+            let part =
+                if is_last { std::mem::take(&mut self.0) } else { self.0.split_to(capacity) };
+            stream.send_part(part);
+        }
+        Poll::Ready(Ok(()))
     }
 }

@@ -42,13 +42,13 @@ use urd_rpc::call::Credentials;
 use urd_rpc::fair::Share;
 use urd_rpc::method::Method;
 use urd_rpc::reply::{Reply, ReplyStream, response_to};
-use urd_rpc::status::{Code, Status};
+use urd_rpc::status::Status;
 use urd_store::View;
 use urd_store::auth::Caller;
 use urd_store::command::CommandKind;
 use urd_store::history::Identify;
 
-pub use self::events::Outgoing;
+pub use self::events::{Outgoing, UnsentEvents};
 use self::hub::WatchOutput;
 pub use self::hub::{WatchCounts, WatchHub, WatchOwner, check_create, watched_keys};
 use self::large::LargeRevision;
@@ -88,7 +88,7 @@ pub fn watch<N: LeaderAccess + WatchAccess>(
         stream: reply.stream(),
         credentials,
         is_input_closed: false,
-        unsent_events: Bytes::new(),
+        unsent_events: UnsentEvents::default(),
         work_bytes: 0,
         pending_turn: None,
         prefetch: None,
@@ -120,9 +120,7 @@ struct StreamTask<N> {
     credentials: Credentials,
     /// The client has closed its sending side.
     is_input_closed: bool,
-    /// The rest of a long response. It stays here, where streams share it, until the client can take
-    /// it: in the connection, each stream's copy would need a grant.
-    unsent_events: Bytes,
+    unsent_events: UnsentEvents,
     /// The work of reading and sending since the stream's last turn, or since it last had nothing
     /// to do.
     work_bytes: usize,
@@ -171,16 +169,8 @@ impl<N: LogAccess + WatchAccess> StreamTask<N> {
             if was_full && !hub.borrow().is_full(self.stream_id) {
                 context.waker().wake_by_ref();
             }
-            while !self.unsent_events.is_empty() {
-                let capacity =
-                    ready!(self.stream.poll_capacity(context)).map_err(|_| CLIENT_GONE)?;
-                let bytes = capacity.min(self.unsent_events.len());
-                self.stream.send_part(self.unsent_events.split_to(bytes));
-                if self.unsent_events.is_empty() {
-                    // An empty slice would still keep the buffer.
-                    self.unsent_events = Bytes::new();
-                }
-            }
+            ready!(self.unsent_events.poll_send(&mut *self.stream, context))
+                .map_err(|_| CLIENT_GONE)?;
             let needs_history = hub.borrow().needs_history(self.stream_id);
             if !needs_history {
                 self.prefetch = None;
@@ -210,7 +200,7 @@ impl<N: LogAccess + WatchAccess> StreamTask<N> {
                 Some(WatchOutput::Short(messages)) => self.stream.send_all(messages),
                 Some(WatchOutput::Long(message)) => {
                     self.work_bytes += message.payload_len();
-                    self.unsent_events = send_head(&mut *self.stream, message)?;
+                    self.unsent_events = message.send_head(&mut *self.stream)?;
                 }
                 Some(WatchOutput::LargeRevision(large)) => return Poll::Ready(Ok(large)),
                 None => {}
@@ -303,35 +293,6 @@ pub async fn run_sweeps<N: Tasks>(node: Rc<N>) {
             node.sleep(rest).await;
         }
     }
-}
-
-/// Sends a watch response. Long events follow its head as a separate part, so that watchers share
-/// them without a copy. An error ends the stream.
-pub fn send(stream: &mut dyn ReplyStream, message: Outgoing) -> Result<(), Status> {
-    let events = send_head(stream, message)?;
-    if !events.is_empty() {
-        stream.send_part(events);
-    }
-    Ok(())
-}
-
-/// Sends a watch response without its long events, and returns those.
-fn send_head(stream: &mut dyn ReplyStream, message: Outgoing) -> Result<Bytes, Status> {
-    if message.events.is_empty() {
-        stream.send(message.head);
-        return Ok(Bytes::new());
-    }
-    let bytes = u32::try_from(message.payload_len()).map_err(|_| {
-        let text = "etcdserver: the events of one revision are larger than a message";
-        Status::new(Code::ResourceExhausted, text)
-    })?;
-    stream.begin_message(bytes);
-    if stream.wants_preview() {
-        stream.preview_part(message.head.payload());
-        stream.preview_part(&message.events);
-    }
-    stream.send_part(message.head.into_payload());
-    Ok(message.events)
 }
 
 fn handle_request<N: Tasks + WatchAccess>(

@@ -17,7 +17,7 @@ use bytes::Bytes;
 use prost::Message;
 use urd_api::node::poll_done;
 use urd_api::v3::requests::decode;
-use urd_api::v3::watch::{send, watched_keys};
+use urd_api::v3::watch::{UnsentEvents, watched_keys};
 use urd_base::error::Unavailable;
 use urd_client::{Metadata, Raw};
 use urd_proto::etcdserverpb::watch_request::RequestUnion;
@@ -49,7 +49,9 @@ pub(super) async fn watch(proxy: Rc<Proxy>, metadata: Metadata, mut stream: Box<
     let client = Client { proxy: &proxy, stream_key, identity, token };
     let mut requests =
         RequestReader { client: &client, pending_create: None, has_sent_last_request: false };
-    let serving = poll_fn(|context| poll_client_stream(&mut *stream, &mut requests, context));
+    let mut unsent = UnsentEvents::default();
+    let serving =
+        poll_fn(|context| poll_client_stream(&mut *stream, &mut requests, &mut unsent, context));
     let status = proxy.until_shutdown(serving).await;
     proxy.hub.borrow_mut().close_stream(stream_key);
     stream.finish(status);
@@ -144,6 +146,7 @@ fn cancel_reason(status: &Status) -> String {
 fn poll_client_stream(
     stream: &mut dyn ReplyStream,
     requests: &mut RequestReader<'_>,
+    unsent: &mut UnsentEvents,
     context: &mut Context<'_>,
 ) -> Poll<Result<(), Status>> {
     let Client { proxy, stream_key, .. } = *requests.client;
@@ -154,6 +157,7 @@ fn poll_client_stream(
     }
     proxy.hub.borrow_mut().register_waker(stream_key, context.waker());
     loop {
+        ready!(unsent.poll_send(stream, context))?;
         let mut hub = proxy.hub.borrow_mut();
         if let Some(status) = hub.take_end_status(stream_key) {
             return Poll::Ready(Err(status));
@@ -165,7 +169,7 @@ fn poll_client_stream(
         let message = hub.pop_response(stream_key);
         drop(hub);
         if let Some(message) = message {
-            send(stream, message)?;
+            *unsent = message.send_head(stream)?;
         }
     }
     if has_stopped_early {
