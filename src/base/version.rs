@@ -43,7 +43,7 @@
 //!     beside the old one.
 //! 15. Gaps in the revisions after a recovery: their record, the leader's time in its first entry,
 //!     and the entry that passes a gap. For migrations: the source's gaps, and a takeover that
-//!     leaves one.
+//!     leaves one. Files and snapshots with block checksums.
 //!
 //! # How to add a feature
 //!
@@ -113,6 +113,8 @@ pub enum Feature {
     InvalidPermissions,
     /// Gaps in the revisions. A recovery begins a new cluster, which has this feature from its start.
     RevisionGaps,
+    /// The engine's files and snapshots of format 5.
+    BlockChecksums,
 }
 
 impl Feature {
@@ -126,6 +128,7 @@ impl Feature {
             Self::ValueChecksums => Version(14),
             Self::InvalidPermissions => Version(14),
             Self::RevisionGaps => Version(15),
+            Self::BlockChecksums => Version(15),
         }
     }
 }

@@ -4,12 +4,11 @@
 //! blob on the heap is just a body.
 
 use std::ops::Range;
-use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicI64, AtomicU64};
 
 use memmap2::Advice;
 use urd_base::numbers::ByteReader;
 
+use crate::blocks::{SALT_BYTES, Salt};
 use crate::damage::{Checked, Damage};
 use crate::map::MappedFile;
 
@@ -23,22 +22,6 @@ const TRAILER_BYTES: usize = 16;
 const READ_AHEAD_BYTES: usize = 256 << 10;
 /// How many such requests they stay ahead.
 const READ_AHEAD_BLOCKS: usize = 8;
-
-/// The remaining budget of [`allow_rechecks`]. It is signed because racing threads may take it
-/// below zero.
-static RECHECKS: AtomicI64 = AtomicI64::new(0);
-
-/// Sets how many already verified pages the next reads verify again; call it at intervals. A mapped
-/// page can change when the kernel reloads it from disk, but verifying its checksum at every read
-/// would double the cost of a look-up under full load.
-pub fn allow_rechecks(pages: u32) {
-    RECHECKS.store(pages.into(), Relaxed);
-}
-
-#[inline]
-fn may_recheck() -> bool {
-    RECHECKS.load(Relaxed) > 0 && RECHECKS.fetch_sub(1, Relaxed) > 0
-}
 
 /// Identifies a file and its contents.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -74,9 +57,7 @@ struct BlobFile {
     id: FileId,
     /// The path, for error messages.
     name: String,
-    /// A bit for each page of the body that has been verified.
-    verified_pages: Box<[AtomicU64]>,
-    skips_page_checks: bool,
+    skips_checks: bool,
 }
 
 impl Blob {
@@ -93,10 +74,8 @@ impl Blob {
             let offset = total_bytes.saturating_sub(TRAILER_BYTES);
             return Err(Damage::at(&name, offset, "the file does not end with a valid trailer"));
         };
-        let bitmap_words = (0..body_bytes.div_ceil(64 * PAGE_BYTES)).map(|_| AtomicU64::new(0));
         let id = FileId { number, bytes: total_bytes as u64, fingerprint };
-        let file =
-            BlobFile { id, name, verified_pages: bitmap_words.collect(), skips_page_checks: false };
+        let file = BlobFile { id, name, skips_checks: false };
         Ok(Self { storage, body_bytes, file: Some(Box::new(file)) })
     }
 
@@ -105,13 +84,19 @@ impl Blob {
         Self::of_file(name, 0, storage)
     }
 
-    /// Turns off the page checksums, so that a reader with its own checksums can read the intact
-    /// parts of a damaged page.
-    pub(crate) fn without_page_checks(mut self) -> Self {
+    /// Turns off the checks of a segment's slots and footer, so that a salvage can read the intact
+    /// records of a damaged one. Those have their own checksums.
+    pub(crate) fn without_checks(mut self) -> Self {
         if let Some(file) = &mut self.file {
-            file.skips_page_checks = true;
+            file.skips_checks = true;
         }
         self
+    }
+
+    /// Whether readers must verify what they read.
+    #[inline(always)]
+    pub(crate) fn needs_checks(&self) -> bool {
+        self.file.as_ref().is_some_and(|file| !file.skips_checks)
     }
 
     /// `None` if the blob exists only in memory.
@@ -149,40 +134,8 @@ impl Blob {
         }
     }
 
-    /// Reads from the body. A page is verified on its first read, and again as often as
-    /// [`allow_rechecks`] permits.
-    #[inline(always)]
+    /// Reads from the body, and verifies all pages that `range` overlaps.
     pub(crate) fn read(&self, range: Range<usize>) -> Checked<&[u8]> {
-        let bytes = self.read_unverified(range.clone())?;
-        if let Some(file) = &self.file {
-            for page in page_numbers(&range) {
-                let word = &file.verified_pages[page / 64];
-                let bit = 1 << (page % 64);
-                if (word.load(Relaxed) & bit == 0 || may_recheck()) && !file.skips_page_checks {
-                    if let Err(damage) = self.verify_page(page) {
-                        // A prefetch ignores the error, so the next read must verify the page
-                        // again.
-                        word.fetch_and(!bit, Relaxed);
-                        return Err(damage);
-                    }
-                    word.fetch_or(bit, Relaxed);
-                }
-            }
-        }
-        Ok(bytes)
-    }
-
-    /// Whether [`Blob::read`] has already read and verified the page that contains `offset`. Always
-    /// true without a file.
-    pub(crate) fn was_page_read(&self, offset: usize) -> bool {
-        let page = offset / PAGE_BYTES;
-        let word = self.file.as_ref().and_then(|file| file.verified_pages.get(page / 64));
-        word.is_none_or(|word| word.load(Relaxed) >> (page % 64) & 1 != 0)
-    }
-
-    /// Reads from the body, and verifies even the pages that were verified before. Use it for
-    /// copying: the copy gets new checksums, which would hide damage.
-    pub(crate) fn read_reverified(&self, range: Range<usize>) -> Checked<&[u8]> {
         let bytes = self.read_unverified(range.clone())?;
         if self.file.is_some() {
             for page in page_numbers(&range) {
@@ -192,12 +145,11 @@ impl Blob {
         Ok(bytes)
     }
 
-    /// Reads the whole file, including the pages that were verified before.
     pub(crate) fn damaged_pages(&self) -> impl Iterator<Item = Box<Damage>> {
         let damaged = (0..self.len()).step_by(PAGE_BYTES).filter_map(|offset| {
             self.read_ahead(offset, offset + PAGE_BYTES);
             // Reading one byte verifies its whole page.
-            self.read_reverified(offset..offset + 1).err()
+            self.read(offset..offset + 1).err()
         });
         damaged.chain(self.verify_end().err())
     }
@@ -223,11 +175,17 @@ impl Blob {
         }
     }
 
-    /// Reads the last `bytes` bytes of the body.
-    pub(crate) fn footer(&self, bytes: usize) -> Checked<ByteReader<'_>> {
-        let begin = self.len().checked_sub(bytes);
-        let begin = begin.ok_or_else(|| self.damage(0, "the file is too short"))?;
-        self.read(begin..self.len()).map(|unread| ByteReader { unread })
+    /// Reads the `bytes` bytes with which the body ends, or which precede its salt if it has one.
+    pub(crate) fn footer(&self, bytes: usize) -> Checked<BlobFooter<'_>> {
+        let before = |end: usize, bytes| {
+            let begin = end.checked_sub(bytes);
+            let begin = begin.ok_or_else(|| self.damage(0, "the file is too short"))?;
+            let read = if self.needs_checks() { Self::read } else { Self::read_unverified };
+            read(self, begin..end).map(|unread| ByteReader { unread })
+        };
+        let salt = before(self.len(), SALT_BYTES)?.u64().and_then(Salt::decode);
+        let end = self.len() - if salt.is_some() { SALT_BYTES } else { 0 };
+        Ok(BlobFooter { numbers: before(end, bytes)?, offset: end - bytes, salt })
     }
 
     #[inline(never)]
@@ -280,6 +238,12 @@ impl Blob {
             map.advise(if enabled { Advice::Random } else { Advice::Normal }, 0..usize::MAX);
         }
     }
+}
+
+pub(crate) struct BlobFooter<'a> {
+    pub(crate) numbers: ByteReader<'a>,
+    pub(crate) offset: usize,
+    pub(crate) salt: Option<Salt>,
 }
 
 #[inline]
@@ -368,20 +332,5 @@ mod tests {
             let blob = Blob::of_file("file".to_owned(), 1, BlobStorage::Heap(flipped));
             assert!(blob.and_then(|blob| blob.verify()).is_err(), "{offset}");
         }
-    }
-
-    #[test]
-    fn a_page_that_fails_a_repeated_check_fails_all_later_reads() {
-        let file = FileChecksummer::default().finish(vec![7; PAGE_BYTES]);
-        let mut blob = Blob::of_file("file".to_owned(), 1, BlobStorage::Heap(file)).unwrap();
-        blob.read(0..1).unwrap();
-        let BlobStorage::Heap(bytes) = &mut blob.storage else { unreachable!() };
-        bytes[0] ^= 1;
-        // Tests that run beside this one may use up the budget.
-        while blob.read(0..1).is_ok() {
-            allow_rechecks(1);
-        }
-        assert!(!blob.was_page_read(0));
-        assert!(blob.read(0..1).is_err());
     }
 }

@@ -44,7 +44,6 @@ impl EngineReader {
             return Ok(());
         }
         for blob in blobs {
-            // The first read of a page verifies its checksum.
             blob.read(0..blob.len())?;
         }
         Ok(())

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use urd_base::ids::Revision;
 
+use crate::blocks::FileFormat;
 use crate::history::range_worth_rewriting;
 use crate::index::run_count_to_merge;
 use crate::job::JobKind;
@@ -110,8 +111,8 @@ fn checkpoint_or_compaction(
     None
 }
 
-/// Prefers a defragmentation, then a merge that drops many compacted entries, then a merge of the
-/// newest runs of similar size.
+/// Prefers a defragmentation, then a merge that drops many compacted entries, then the conversion of
+/// an old file, then a merge of the newest runs of similar size.
 pub(crate) fn runs_to_merge(
     plan: &JobPlan,
     data: &EngineReader,
@@ -131,6 +132,11 @@ pub(crate) fn runs_to_merge(
         }
         if is_compaction_complete && let Some(runs) = runs_with_garbage(data, role, file_runs) {
             return Some(runs);
+        }
+        if data.format == FileFormat::BlockChecksums
+            && let Some(old) = file_runs.iter().rposition(|run| run.salt.is_none())
+        {
+            return Some(old..old + 1);
         }
     }
     let unclaimed = &file_runs[last_claimed.map_or(0, |last| last + 1)..];
@@ -189,15 +195,16 @@ fn can_shrink(runs: &[Arc<Run>], compacted_before: Revision) -> bool {
     }
 }
 
-/// A segment qualifies if at least half of it is dead, or during a defragmentation if any of it is.
-/// Small segments are joined, too.
+/// A segment qualifies if it has an old format, if at least half of it is dead, or during a
+/// defragmentation if any of it is. Small segments are joined, too.
 fn segments_to_rewrite(plan: &JobPlan, data: &EngineReader) -> Option<Range<usize>> {
     if plan.is_running(JobKind::Rewrite) {
         return None;
     }
     let files = &data.history.frozen[..data.history.segments_in_files()];
     range_worth_rewriting(files, &data.sizes, |part| {
-        part.dead_bytes() >= part.bytes_without_dead()
+        data.format == FileFormat::BlockChecksums && part.segment.salt.is_none()
+            || part.dead_bytes() >= part.bytes_without_dead()
             || part.dead_bytes() > 0 && plan.is_defragmenting_file(&part.segment.blob)
     })
 }

@@ -14,8 +14,9 @@ use urd_base::version::NEWER;
 use urd_wal::disk::{Disk, File, ReadDisk};
 
 use crate::blob::{Blob, BlobStorage, PAGE_BYTES, parse_trailer};
+use crate::blocks::FileFormat;
 use crate::damage::{Checked, Damage, REMEDY};
-use crate::manifest::{self, FORMAT, Manifest};
+use crate::manifest::{self, Manifest};
 use crate::map::MappedFile;
 use crate::output::{FileRole, OutputFile};
 use crate::sizes::EngineSizes;
@@ -33,7 +34,10 @@ pub enum EngineError {
     #[error("{0}; {REMEDY}")]
     Damaged(#[from] Box<Damage>),
     /// A later release has written the checkpoint.
-    #[error("{file}: checkpoint format {found}, this binary reads format {FORMAT}: {NEWER}")]
+    #[error(
+        "{file}: checkpoint format {found}, this binary reads format {}: {NEWER}",
+        FileFormat::NEWEST
+    )]
     Newer { file: String, found: u32 },
     /// A received snapshot is damaged or incomplete.
     #[error("the incoming data are refused: {0}")]
@@ -96,9 +100,10 @@ pub(crate) async fn open_manifest_and_files<D: ReadDisk>(
         _ => Ok(None),
     };
     let Some(manifest_file) = open_unless_empty(name).await? else { return Ok(None) };
-    let newer_format = manifest::format(manifest_file.bytes()).filter(|found| *found > FORMAT);
+    let newer_format =
+        manifest::format(manifest_file.bytes()).filter(|found| *found > FileFormat::NEWEST);
     let manifest_file = Blob::of_manifest(disk.path(name), manifest_file);
-    let is_first_page_damaged = |blob: &Blob| blob.read_reverified(0..1).is_err();
+    let is_first_page_damaged = |blob: &Blob| blob.read(0..1).is_err();
     // A higher format number comes from a later release, or from damage to the first page. An
     // unknown trailer proves no damage: a later release may have changed it.
     if let Some(found) = newer_format

@@ -5,6 +5,7 @@ use std::fmt;
 use std::ops::Deref;
 use std::sync::Arc;
 
+use crate::blocks::FileFormat;
 use crate::change::ChangeId;
 use crate::damage::Checked;
 use crate::history::{History, HistoryChange};
@@ -79,6 +80,16 @@ impl Engine {
 
     pub fn sizes(&self) -> EngineSizes {
         self.data.sizes
+    }
+
+    /// From now on, writes files with block checksums, and converts the others in the background.
+    /// The previous release can then neither open the directory nor receive its snapshots.
+    #[inline]
+    pub fn use_block_checksums(&mut self) {
+        if self.data.format < FileFormat::BlockChecksums {
+            self.data.format = FileFormat::BlockChecksums;
+            self.plan.found_no_merge_or_rewrite = false;
+        }
     }
 
     pub(crate) fn from_data(data: EngineReader, next_file_number: u64) -> Self {

@@ -28,14 +28,14 @@
 //! - Changes are appended in the order of their ids. Runs and segments cover intervals of ids that
 //!   do not overlap.
 //! - A file never changes. It is deleted only after a checkpoint without it is durable.
-//! - A checksum is verified whenever bytes are copied to another file or stream, and at every read
-//!   of a value.
+//! - Every read or copy verifies all bytes of a file that it depends on.
 //!
 //! A read or a job that meets damaged bytes returns a [`Damage`] with file and offset. A cursor
 //! must not be used after that. The cursors are no iterators, so that no adapter can drop the
 //! error. [`StoreSalvage`] builds a damaged directory anew.
 
 mod blob;
+mod blocks;
 mod change;
 mod check;
 mod choice;
@@ -63,7 +63,6 @@ mod staging;
 mod tests;
 mod transfer;
 
-pub use blob::allow_rechecks;
 pub use change::ChangeId;
 pub use choice::AllowedJobs;
 pub use damage::{Checked, Damage};

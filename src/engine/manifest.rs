@@ -6,6 +6,7 @@ use urd_base::ids::Revision;
 use urd_base::numbers::{ByteReader, NUMBER_LIMIT, put_numbers};
 
 use crate::blob::{Blob, FileChecksummer, FileId};
+use crate::blocks::FileFormat;
 use crate::damage::{Checked, Damage};
 use crate::history::{DeadRecords, History, HistoryPart, Segment};
 use crate::index::Index;
@@ -16,7 +17,6 @@ use crate::sizes::EngineSizes;
 
 /// The first bytes of a checkpoint file, in all formats.
 pub(crate) const MAGIC: [u8; 8] = *b"urd-tree";
-pub(crate) const FORMAT: u32 = 4;
 
 #[derive(Clone)]
 pub(crate) struct ListedFile {
@@ -31,6 +31,8 @@ pub(crate) struct Manifest {
     pub(crate) files: Vec<ListedFile>,
     /// The checkpoint's sequence number within its directory.
     pub(crate) checkpoint_number: u64,
+    /// No listed file has a later one.
+    pub(crate) format: FileFormat,
     compacted_before: Revision,
     kept_bytes: u64,
     table_bytes: u64,
@@ -55,6 +57,7 @@ impl Manifest {
         Self {
             files: files.collect(),
             checkpoint_number: 1,
+            format: data.format,
             compacted_before: data.history.compacted_before,
             kept_bytes: data.history.kept_bytes,
             table_bytes: data.table_bytes,
@@ -68,7 +71,7 @@ impl Manifest {
     }
 
     pub(crate) fn encode(&self) -> Vec<u8> {
-        let mut body = [&MAGIC[..], &FORMAT.to_le_bytes()].concat();
+        let mut body = [&MAGIC[..], &(self.format as u32).to_le_bytes()].concat();
         let file_count = self.files.len() as u64;
         put_numbers(
             &mut body,
@@ -100,7 +103,7 @@ impl Manifest {
     }
 
     pub(crate) fn decode(blob: &Blob) -> Checked<Self> {
-        let body = blob.read_reverified(0..blob.len())?;
+        let body = blob.read(0..blob.len())?;
         // Encode the manifest again and compare the bytes, to verify the magic bytes, the format
         // and the length, as well as the padding and the trailer, which no page checksum covers.
         match Self::decode_body(body) {
@@ -110,7 +113,8 @@ impl Manifest {
     }
 
     fn decode_body(body: &[u8]) -> Option<Self> {
-        let mut input = ByteReader { unread: body.get(MAGIC.len() + size_of_val(&FORMAT)..)? };
+        let mut input = ByteReader { unread: body.get(MAGIC.len()..)? };
+        let format = FileFormat::from_number(input.u32()?)?;
         let [checkpoint_number, compacted_before, kept_bytes, table_bytes, file_count] =
             input.numbers()?;
         let files = (0..file_count).map(|_| decode_file(&mut input)).collect::<Option<Vec<_>>>()?;
@@ -120,7 +124,7 @@ impl Manifest {
             return None;
         }
         let compacted_before = Revision(compacted_before.cast_signed());
-        Some(Self { files, checkpoint_number, compacted_before, kept_bytes, table_bytes })
+        Some(Self { files, checkpoint_number, format, compacted_before, kept_bytes, table_bytes })
     }
 
     /// Builds a reader from `blobs`, the files that this manifest lists. `manifest_blob` is the
@@ -148,6 +152,7 @@ impl Manifest {
             table_bytes: self.table_bytes,
             expects_scattered_reads: Arc::default(),
             sizes: EngineSizes::default(),
+            format: self.format,
         })
     }
 }
@@ -186,7 +191,7 @@ fn open_history_file(
     let bitmap_fits = |dead: &Arc<DeadRecords>| {
         dead.bits.len() == segment.record_count.div_ceil(64)
             && dead.count < segment.record_count as u64
-            && dead.bytes < segment.blob.len() as u64
+            && dead.bytes < segment.record_bytes()
     };
     let follows_previous =
         previous.is_none_or(|previous| previous.segment.last_id < segment.first_id);

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use urd_base::io_scheduler::JobPace;
 
 use crate::blob::{Blob, FileChecksummer, FileId, PAGE_BYTES};
+use crate::blocks::FileFormat;
 use crate::damage::Checked;
 use crate::history::{HistoryPart, Rewrite, Segment};
 use crate::run::{Merge, Run};
@@ -84,12 +85,12 @@ impl OutputFile {
         }
     }
 
-    pub(crate) fn from_segments(number: u64, parts: &[HistoryPart]) -> Self {
+    pub(crate) fn from_segments(number: u64, parts: &[HistoryPart], format: FileFormat) -> Self {
         let estimated_bytes = parts.iter().map(HistoryPart::kept_record_bytes).sum();
         Self::new(
             FileRole::History,
             number,
-            FileSource::Rewrite(Rewrite::new(parts)),
+            FileSource::Rewrite(Rewrite::new(parts, format.salt_for(number))),
             estimated_bytes,
         )
     }
@@ -118,7 +119,7 @@ impl OutputFile {
                 let begin = *offset;
                 *offset = blob.len().min(begin + step_bytes);
                 blob.read_ahead(begin, *offset);
-                self.body.extend_from_slice(blob.read_reverified(begin..*offset)?);
+                self.body.extend_from_slice(blob.read(begin..*offset)?);
                 *offset == blob.len()
             }
         };

@@ -1,7 +1,6 @@
 //! Repairs damaged records of the history by rewriting only the segments that have them.
 //!
-//! Every read verifies a record's own checksum, so such damage cannot have spread to other data.
-//! That is not true of the index, the tables or a segment's slots, which a patch refuses to repair.
+//! Other members have the same records, but not the same runs or slots, so a patch cannot repair those.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicBool;
@@ -113,7 +112,8 @@ impl HistoryPatch {
         let mut manifest = Manifest::of(&self.engine);
         manifest.checkpoint_number = self.engine.plan.checkpoint_number + 1;
         for (number, part) in (staging.first_file_number..).zip(&self.damaged) {
-            let rewrite = Rewrite::new(std::slice::from_ref(part));
+            let rewrite =
+                Rewrite::new(std::slice::from_ref(part), self.engine.format.salt_for(number));
             let source = FileSource::Rewrite(rewrite.replacing(self.replacements.clone()));
             let output =
                 OutputFile::new(FileRole::History, number, source, part.kept_record_bytes());

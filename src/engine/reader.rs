@@ -9,6 +9,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use urd_base::ids::Revision;
 
 use crate::blob::{Blob, FileId};
+use crate::blocks::FileFormat;
 use crate::change::ChangeId;
 use crate::damage::Checked;
 use crate::history::{History, HistoryChange, HistoryCursor, ReplacedVersions, SLOT_BYTES};
@@ -63,6 +64,7 @@ pub struct EngineReader {
     /// The writer's thresholds. A snapshot has them only for its export, which makes files of the
     /// segments in memory.
     pub(crate) sizes: EngineSizes,
+    pub(crate) format: FileFormat,
 }
 
 /// An immutable snapshot of the engine's data. Clones share it, and keep its files readable.
@@ -94,6 +96,7 @@ impl EngineReader {
             table_bytes: self.table_bytes,
             expects_scattered_reads: Arc::clone(&self.expects_scattered_reads),
             sizes: self.sizes,
+            format: self.format,
         }
     }
 

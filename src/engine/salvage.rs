@@ -45,10 +45,8 @@ impl StoreSalvage {
                 // The key index is not needed: it is built anew from the history.
                 _ if file.role == FileRole::Keys => {}
                 Ok(blob) => {
-                    // Skip the page checksums of history files: each record has its own, so intact
-                    // records stay readable.
                     opened_blobs.push(if file.role == FileRole::History {
-                        blob.without_page_checks()
+                        blob.without_checks()
                     } else {
                         blob
                     });
@@ -77,7 +75,7 @@ impl StoreSalvage {
             return Err(damage.clone());
         }
         for run in &self.data.tables.runs {
-            run.blob.read_reverified(0..run.blob.len())?;
+            run.blob.read(0..run.blob.len())?;
         }
         let mut missing = Vec::new();
         for part in self.data.history.parts() {
@@ -99,7 +97,8 @@ impl StoreSalvage {
         replacements: Replacements,
         sizes: EngineSizes,
     ) -> Result<StagedStore<D>, EngineError> {
-        StagedStore::build(disk, async |engine| {
+        StagedStore::build(disk, async |mut engine| {
+            engine.data.format = self.data.format;
             self.replay_into(disk, Arc::new(replacements), engine.with_sizes(sizes)).await
         })
         .await
@@ -176,7 +175,7 @@ fn replacement_of<'a>(
     let copy = replacements.get(&id)?;
     // The copy was fetched by `id`. If that may be damaged too, it can be another record, so a part
     // of the two must match.
-    if part.segment.byte_ranges_of_id(index).any(|range| blob.read_reverified(range).is_err()) {
+    if part.segment.byte_ranges_of_id(index).any(|range| blob.read(range).is_err()) {
         let damaged = blob.read_unverified(part.records().byte_range(index).ok()?).ok()?;
         let (checksum, contents) = damaged.split_at_checked(CHECKSUM_BYTES)?;
         let (copied_checksum, copied_contents) = copy.split_at_checked(CHECKSUM_BYTES)?;

@@ -39,7 +39,11 @@ impl EngineReader {
         while !rest.is_empty() {
             let (for_one_file, later) =
                 rest.split_at(Rewrite::count_fitting_one_file(rest, &self.sizes));
-            outputs.push(OutputFile::from_segments(allocate_file_number(), for_one_file));
+            outputs.push(OutputFile::from_segments(
+                allocate_file_number(),
+                for_one_file,
+                self.format,
+            ));
             RarePath::SplitFlush.mark_test_coverage_if(!later.is_empty());
             rest = later;
         }
@@ -73,7 +77,8 @@ impl EngineReader {
         let estimated_bytes =
             input_bytes / input_entries.max(1) * input_entries.saturating_sub(obsolete_entries);
         let has_filter = positions.start > 0;
-        let merge = Merge::new(inputs, compacted_before, has_filter);
+        let merge =
+            Merge::new(inputs, compacted_before, has_filter, self.format.salt_for(file_number));
         OutputFile::new(role, file_number, FileSource::Merge(Box::new(merge)), estimated_bytes)
     }
 
@@ -93,7 +98,11 @@ impl Engine {
             NextJob::Rewrite { segments } => {
                 RarePath::Rewrite.mark_test_coverage();
                 let parts = &self.data.history.frozen[segments];
-                let output = OutputFile::from_segments(self.plan.allocate_file_number(), parts);
+                let output = OutputFile::from_segments(
+                    self.plan.allocate_file_number(),
+                    parts,
+                    self.data.format,
+                );
                 Some(self.plan.register_job(
                     JobKind::Rewrite,
                     JobWork::MergeOrRewrite(output),

@@ -11,9 +11,10 @@ use urd_base::version::NEWER;
 use urd_wal::disk::{Disk, File};
 
 use crate::blob::{Blob, BlobStorage, PAGE_BYTES};
+use crate::blocks::FileFormat;
 use crate::damage::Damage;
 use crate::directory::{self, EngineError};
-use crate::manifest::{FORMAT, Manifest};
+use crate::manifest::Manifest;
 use crate::offer::{self, OfferedFile, remove_received_files};
 use crate::open::read_named;
 use crate::output::{BlobOwner, FileRole, FileSource, OutputFile};
@@ -78,9 +79,10 @@ impl ChunkPosition {
             || (self.offset == 0 && (next..=next + present as u64).contains(&self.file_number))
     }
 
-    fn chunk_with(self, data: &[u8]) -> Vec<u8> {
+    fn chunk_with(self, format: FileFormat, data: &[u8]) -> Vec<u8> {
+        let format = format as u32;
         let mut chunk = Vec::with_capacity(CHUNK_HEADER_BYTES + data.len());
-        chunk.extend(MAGIC.into_iter().chain(FORMAT.to_le_bytes()).chain(self.role.to_le_bytes()));
+        chunk.extend(MAGIC.into_iter().chain(format.to_le_bytes()).chain(self.role.to_le_bytes()));
         put_numbers(&mut chunk, &[self.file_number, self.offset]);
         chunk.extend_from_slice(data);
         chunk
@@ -173,7 +175,9 @@ impl EngineExport {
         if std::mem::take(&mut self.owes_offer) {
             let position =
                 ChunkPosition { role: OFFER_ROLE, file_number: 0, offset: self.estimated_bytes };
-            return Ok(Some(position.chunk_with(&offer::encode(&self.manifest))));
+            return Ok(Some(
+                position.chunk_with(self.manifest.format, &offer::encode(&self.manifest)),
+            ));
         }
         let refilled = self.refill();
         RarePath::DamageInSnapshot.mark_test_coverage_if(refilled.is_err());
@@ -181,7 +185,8 @@ impl EngineExport {
             return Ok(None);
         }
         let bytes = self.unsent.len().min(self.chunk_data_bytes);
-        let chunk = self.position.chunk_with(&self.unsent.make_contiguous()[..bytes]);
+        let chunk =
+            self.position.chunk_with(self.manifest.format, &self.unsent.make_contiguous()[..bytes]);
         self.unsent.drain(..bytes);
         self.position.offset += bytes as u64;
         self.sent_bytes += bytes as u64;
@@ -280,7 +285,7 @@ impl<D: Disk> EngineImport<D> {
         let mut input = ByteReader { unread: chunk.strip_prefix(&MAGIC).unwrap_or_default() };
         let format = input.u32().ok_or(NO_HEADER)?;
         let position = ChunkPosition::decode(&mut input).ok_or(NO_HEADER)?;
-        if format > FORMAT {
+        if format > FileFormat::NEWEST {
             // The message continues a sentence about the received data.
             return Err(format!("their format is {format}, {NEWER}"));
         }
@@ -288,7 +293,8 @@ impl<D: Disk> EngineImport<D> {
         if position.role == OFFER_ROLE && self.received_end.is_none() {
             return Ok((position, data));
         }
-        let is_known_kind = format == FORMAT && position.role <= MANIFEST_ROLE;
+        let is_known_kind =
+            FileFormat::from_number(format).is_some() && position.role <= MANIFEST_ROLE;
         let has_whole_pages = !data.is_empty() && data.len().is_multiple_of(PAGE_BYTES);
         if !is_known_kind || !has_whole_pages || !position.follows(self.received_end, &self.offered)
         {

@@ -193,8 +193,10 @@ pub struct Loader {
 
 impl Loader {
     pub fn new(orphans: Orphans) -> Self {
+        let mut engine = Engine::new();
+        engine.use_block_checksums();
         Self {
-            engine: Engine::new(),
+            engine,
             orphans,
             has_compressed: false,
             last_change: None,

@@ -8,6 +8,7 @@ use std::task::Poll;
 use urd_base::error::Rejected;
 use urd_base::ids::{Index, Revision, Term};
 use urd_base::limits;
+use urd_base::version::Feature;
 use urd_engine::{
     AllowedJobs, Checked, Damage, Disk, Engine, EngineError, EngineJob, EngineReader,
     EngineStatistics, JobKind, JobResult, JobStatistics,
@@ -456,6 +457,9 @@ impl Store {
             let old_record = self.stored_v2.replace(self.state.v2).map(|it| it.encode());
             let old_record = old_record.as_ref().map(|it| &it[..]);
             self.engine.set_known(V2_NUMBERS_KEY, old_record, Some(&self.state.v2.encode()));
+        }
+        if self.members().version().has(Feature::BlockChecksums) {
+            self.engine.use_block_checksums();
         }
         self.engine.publish();
         self.published.clone_from(&self.state);

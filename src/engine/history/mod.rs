@@ -60,12 +60,12 @@ impl HistoryPart {
     }
 
     pub(crate) fn bytes_without_dead(&self) -> u64 {
-        self.segment.blob.len() as u64 - self.dead_bytes()
+        self.kept_record_bytes() + FOOTER_BYTES as u64
     }
 
     /// The size of the kept records and their slots.
     pub(crate) fn kept_record_bytes(&self) -> u64 {
-        self.bytes_without_dead().saturating_sub(FOOTER_BYTES as u64)
+        self.segment.record_bytes().saturating_sub(self.dead_bytes())
     }
 
     pub(crate) fn kept_records(&self) -> u64 {

@@ -6,6 +6,7 @@ use std::ops::Range;
 
 use super::HistoryPart;
 use super::segment::{REVISION_SPAN_MAX, SlotTable};
+use crate::blocks::Salt;
 use crate::change::ChangeId;
 use crate::damage::Checked;
 use crate::sizes::EngineSizes;
@@ -28,11 +29,12 @@ pub(crate) struct Rewrite {
     /// continues from there.
     read_ahead_offset: usize,
     slot_table: SlotTable,
+    salt: Option<Salt>,
 }
 
 impl Rewrite {
-    pub(crate) fn new(inputs: &[HistoryPart]) -> Self {
-        Self { inputs: inputs.to_vec(), ..Self::default() }
+    pub(crate) fn new(inputs: &[HistoryPart], salt: Option<Salt>) -> Self {
+        Self { inputs: inputs.to_vec(), salt, ..Self::default() }
     }
 
     pub(crate) fn replacing(self, replacements: Replacements) -> Self {
@@ -80,7 +82,7 @@ impl Rewrite {
             self.next_record_index = 0;
             self.read_ahead_offset = 0;
         }
-        self.slot_table.finish(out);
+        self.slot_table.finish(self.salt, out);
         Ok(true)
     }
 }

@@ -1,14 +1,18 @@
 //! A segment: the records of consecutive changes, followed by a table of slots and a footer.
 //!
-//! A *slot* has the id and the end offset of one record. The footer has the record count and the
-//! first revision.
+//! A *slot* has the id and the end offset of one record. In a file, the slots are followed by the
+//! checksums of their [blocks](crate::blocks). The footer has the record count and the first revision.
 
+use std::cell::Cell;
 use std::ops::Range;
 
 use urd_base::ids::Revision;
 use urd_base::numbers::{ByteReader, NUMBER_LIMIT, put_numbers, put_varint};
 
-use crate::blob::Blob;
+use crate::blob::{Blob, BlobFooter, PAGE_BYTES};
+use crate::blocks::{
+    BLOCK_BYTES, BLOCK_CHECKSUM_BYTES, SALT_BYTES, Salt, blocks_of, checksum_bytes_for,
+};
 use crate::change::ChangeId;
 use crate::damage::{Checked, Damage};
 use crate::map::prefetch_lines;
@@ -29,8 +33,8 @@ const PREFETCH_DISTANCE_BYTES: usize = 1024;
 const INTERPOLATED_PROBES: usize = 8;
 /// Cache lines to prefetch at the start of a record.
 const RECORD_LINES: usize = 8;
-/// Cache lines to prefetch at the estimated slot of a record.
-const SLOT_LINES: usize = 2;
+/// Cache lines to prefetch at the block with the estimated slot of a record.
+const SLOT_LINES: usize = 3;
 
 /// Size of the checksum with which a record begins.
 pub(crate) const CHECKSUM_BYTES: usize = 4;
@@ -158,8 +162,9 @@ impl RecordSlot {
     }
 }
 
-/// Read access to the records of a segment, or of the write buffer.
-#[derive(Clone, Copy)]
+/// Read access to the records of a segment, or of the write buffer. It remembers which slots it has
+/// just verified, so it must not be kept beyond one read.
+#[derive(Clone)]
 pub(crate) struct Records<'a> {
     first_revision: Revision,
     last_id: ChangeId,
@@ -167,6 +172,9 @@ pub(crate) struct Records<'a> {
     slots: &'a [[u8; SLOT_BYTES]],
     /// The file that has the records. `None` if they are in the heap.
     file: Option<&'a Blob>,
+    salt: Option<Salt>,
+    /// The beginning and the end of the bytes of `slots` that need no verification.
+    verified: Cell<(usize, usize)>,
     dead: Option<&'a DeadRecords>,
 }
 
@@ -185,15 +193,50 @@ impl<'a> Records<'a> {
         self.file.unwrap_or(&Blob::in_memory(Vec::new())).damage(offset, what)
     }
 
-    /// The slots from `first` to `last`, with their pages verified: unlike a record, a slot has no
-    /// checksum.
     #[inline(always)]
     fn verified_slots(&self, first: usize, last: usize) -> Checked<&'a [[u8; SLOT_BYTES]]> {
-        if let Some(file) = self.file {
-            let offset_of = |index| self.data.len() + index * SLOT_BYTES;
-            file.read(offset_of(first)..offset_of(last + 1))?;
+        let (begin, end) = (first * SLOT_BYTES, (last + 1) * SLOT_BYTES);
+        let (verified_begin, verified_end) = self.verified.get();
+        if begin < verified_begin || end > verified_end {
+            self.verify_slots(begin..end)?;
         }
         Ok(&self.slots[first..=last])
+    }
+
+    /// `range` counts from the first slot.
+    #[inline(never)]
+    fn verify_slots(&self, range: Range<usize>) -> Checked<()> {
+        let file = self.file.expect("invariant: the slots in memory need no verification");
+        let slots_offset = self.data.len();
+        let Some(salt) = self.salt else {
+            let (begin, end) = (slots_offset + range.start, slots_offset + range.end);
+            file.read(begin..end)?;
+            let first_page = begin / PAGE_BYTES * PAGE_BYTES;
+            let pages_end = end.next_multiple_of(PAGE_BYTES);
+            self.verified.set((first_page.saturating_sub(slots_offset), pages_end - slots_offset));
+            return Ok(());
+        };
+        let slots = self.slots.as_flattened();
+        let (checksums, _) = self.slot_checksums().as_chunks::<BLOCK_CHECKSUM_BYTES>();
+        let (verified_begin, verified_end) = self.verified.get();
+        let blocks = blocks_of(range);
+        for number in blocks.clone() {
+            let begin = number * BLOCK_BYTES;
+            let block = &slots[begin..slots.len().min(begin + BLOCK_BYTES)];
+            if !(verified_begin..verified_end).contains(&begin)
+                && salt.checksum(number, block) != checksums[number]
+            {
+                return Err(self.damage(slots_offset + begin, "the block checksum does not match"));
+            }
+        }
+        self.verified.set((blocks.start * BLOCK_BYTES, blocks.end * BLOCK_BYTES));
+        Ok(())
+    }
+
+    /// The bytes that follow the slots in a file.
+    #[inline(always)]
+    fn slot_checksums(&self) -> &'a [u8] {
+        self.file.map_or(&[], |file| &file.raw_bytes()[self.data.len() + size_of_val(self.slots)..])
     }
 
     #[inline(always)]
@@ -286,16 +329,20 @@ impl<'a> Records<'a> {
     pub(crate) fn prefetch_slot(&self, id: ChangeId) {
         let estimated_index = id.revision.0.saturating_sub(self.first_revision.0) as f64
             * self.records_per_revision();
-        let slots =
-            self.slots.get((estimated_index as usize).saturating_sub(1)..).unwrap_or_default();
-        prefetch_lines(slots.as_flattened(), SLOT_LINES);
+        let block =
+            (estimated_index as usize).saturating_sub(1).min(self.len()) * SLOT_BYTES / BLOCK_BYTES;
+        prefetch_lines(&self.slots.as_flattened()[block * BLOCK_BYTES..], SLOT_LINES);
+        prefetch_lines(
+            self.slot_checksums().get(block * BLOCK_CHECKSUM_BYTES..).unwrap_or_default(),
+            1,
+        );
     }
 
     /// For a reader that moves through the slots in small leaps.
     #[inline]
     pub(super) fn prefetch_slots_after(&self, index: usize) {
         let ahead = self.slots.as_flattened().get(index * SLOT_BYTES + PREFETCH_DISTANCE_BYTES..);
-        prefetch_lines(ahead.unwrap_or_default(), 2 * SLOT_LINES);
+        prefetch_lines(ahead.unwrap_or_default(), 4);
     }
 
     #[inline]
@@ -384,21 +431,34 @@ pub(crate) struct Segment {
     pub(crate) record_count: usize,
     pub(crate) first_id: ChangeId,
     pub(crate) last_id: ChangeId,
+    /// `None` without block checksums: in memory, and in a file of format 4.
+    pub(crate) salt: Option<Salt>,
+    slots_offset: usize,
 }
 
 impl Segment {
     pub(crate) fn open(blob: Blob) -> Checked<Self> {
-        let footer = blob.footer(FOOTER_BYTES)?.numbers().filter(|&[count, first_revision]| {
-            (1..=((blob.len() - FOOTER_BYTES) / SLOT_BYTES) as u64).contains(&count)
-                && first_revision < NUMBER_LIMIT
+        let BlobFooter { mut numbers, offset, salt } = blob.footer(FOOTER_BYTES)?;
+        let footer = numbers.numbers().filter(|&[count, first_revision]| {
+            (1..=(offset / SLOT_BYTES) as u64).contains(&count) && first_revision < NUMBER_LIMIT
         });
         let invalid = |blob: &Blob| blob.damage(blob.len(), "the segment's footer is invalid");
         let [count, first_revision] = footer.ok_or_else(|| invalid(&blob))?;
+        let slot_bytes = count as usize * SLOT_BYTES;
+        let slots_offset = (offset - slot_bytes)
+            .checked_sub(salt.map_or(0, |_| checksum_bytes_for(slot_bytes)))
+            .ok_or_else(|| invalid(&blob))?;
         let first_revision = Revision(first_revision.cast_signed());
         // The ids are provisional: the real ones can only be read through a `Segment`.
         let first = ChangeId::first_of(first_revision);
-        let mut segment =
-            Self { blob, record_count: count as usize, first_id: first, last_id: first };
+        let mut segment = Self {
+            blob,
+            record_count: count as usize,
+            first_id: first,
+            last_id: first,
+            salt,
+            slots_offset,
+        };
         let records = segment.records(None);
         let first = records.id(0)?;
         let last = records.id(records.len() - 1)?;
@@ -410,26 +470,31 @@ impl Segment {
         Ok(segment)
     }
 
+    /// The size of the records and their slots, which is the same in every format.
+    pub(crate) fn record_bytes(&self) -> u64 {
+        (self.slots_offset + self.record_count * SLOT_BYTES) as u64
+    }
+
     /// The bytes from which the id of record `index` is decoded: its slot and the footer.
     pub(crate) fn byte_ranges_of_id(&self, index: usize) -> impl Iterator<Item = Range<usize>> {
-        let footer_offset = self.blob.len() - FOOTER_BYTES;
-        let slot_offset = footer_offset - (self.record_count - index) * SLOT_BYTES;
+        let footer_offset = self.blob.len() - FOOTER_BYTES - self.salt.map_or(0, |_| SALT_BYTES);
+        let slot_offset = self.slots_offset + index * SLOT_BYTES;
         [slot_offset..slot_offset + SLOT_BYTES, footer_offset..self.blob.len()].into_iter()
     }
 
     /// Checksums are verified only when a record or slot is read.
     #[inline]
     pub(super) fn records<'a>(&'a self, dead: Option<&'a DeadRecords>) -> Records<'a> {
-        let footer_offset = self.blob.len() - FOOTER_BYTES;
-        let body =
-            self.blob.read_unverified(0..footer_offset).expect("invariant: it is within the body");
-        let (data, slots) = body.split_at(footer_offset - self.record_count * SLOT_BYTES);
+        let (data, slots) =
+            self.blob.raw_bytes()[..self.record_bytes() as usize].split_at(self.slots_offset);
         Records {
             first_revision: self.first_id.revision,
             last_id: self.last_id,
             data,
             slots: slots.as_chunks().0,
             file: self.blob.file_id().map(|_| &self.blob),
+            salt: self.salt,
+            verified: Cell::new((0, if self.blob.needs_checks() { 0 } else { usize::MAX })),
             dead,
         }
     }
@@ -467,11 +532,20 @@ impl SlotTable {
     }
 
     /// Completes the segment in `out` with the slots and the footer, and clears the table for
-    /// reuse.
-    pub(crate) fn finish(&mut self, out: &mut Vec<u8>) {
-        out.reserve_exact(self.slots.len() * SLOT_BYTES + FOOTER_BYTES);
-        out.extend_from_slice(self.slots.as_flattened());
+    /// reuse. With a `salt`, the slots get checksums.
+    pub(crate) fn finish(&mut self, salt: Option<Salt>, out: &mut Vec<u8>) {
+        let slots = self.slots.as_flattened();
+        let extra_bytes = salt.map_or(0, |_| checksum_bytes_for(slots.len()) + SALT_BYTES);
+        out.reserve_exact(slots.len() + FOOTER_BYTES + extra_bytes);
+        out.extend_from_slice(slots);
+        if let Some(salt) = salt {
+            let blocks = slots.chunks(BLOCK_BYTES).enumerate();
+            out.extend(blocks.flat_map(|(number, block)| salt.checksum(number, block)));
+        }
         put_numbers(out, &[self.slots.len() as u64, self.first_id.revision.0.cast_unsigned()]);
+        if let Some(salt) = salt {
+            salt.encode(out);
+        }
         self.slots.clear();
     }
 }
@@ -522,7 +596,7 @@ impl RecordBuffer {
 
     /// Turns the buffer into a segment without copying the records.
     pub(crate) fn take_as_segment(&mut self) -> Vec<u8> {
-        self.slot_table.finish(&mut self.data);
+        self.slot_table.finish(None, &mut self.data);
         std::mem::take(&mut self.data)
     }
 
@@ -534,6 +608,8 @@ impl RecordBuffer {
             data: &self.data,
             slots,
             file: None,
+            salt: None,
+            verified: Cell::new((0, usize::MAX)),
             dead: None,
         }
     }
@@ -553,6 +629,6 @@ pub(crate) fn join(parts: &[Records<'_>]) -> Checked<Vec<u8>> {
             slot_table.push(id, range.len());
         }
     }
-    slot_table.finish(&mut out);
+    slot_table.finish(None, &mut out);
     Ok(out)
 }

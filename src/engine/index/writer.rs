@@ -129,8 +129,12 @@ impl Index {
         self.buffer_cells.shrink_to(2 * BUFFER_BYTES_MAX);
         if first_merged_now > first_to_merge {
             let has_filter = true;
-            let merge =
-                Merge::new(self.runs[first_to_merge..].to_vec(), compacted_before, has_filter);
+            let merge = Merge::new(
+                self.runs[first_to_merge..].to_vec(),
+                compacted_before,
+                has_filter,
+                None,
+            );
             merges
                 .unfinished
                 .push((merge, Vec::with_capacity((bytes_to_merge + buffer_run_bytes) as usize)));

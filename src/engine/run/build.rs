@@ -8,6 +8,7 @@ use super::filter::{self, KeyHash};
 use super::node::{BRANCH_BYTES, NodeBuilder, common_prefix_length};
 use super::{ChildPointer, Footer, IndexEntry};
 use crate::blob::PAGE_BYTES;
+use crate::blocks::{Salt, checksum_bytes_for};
 use crate::change::{ChangeId, encode_revision};
 use crate::map::prefetch_lines;
 
@@ -58,12 +59,13 @@ pub(super) struct RunBuilder {
     /// complete, which gives the CPU time to prefetch the filter's cache lines.
     pending_hashes: Vec<KeyHash>,
     footer: Footer,
+    salt: Option<Salt>,
 }
 
 impl RunBuilder {
     /// Begins a run with a Bloom filter of `filter_bytes` (0: none). `compacted_before` is only
-    /// recorded in the run's footer.
-    pub(super) fn new(filter_bytes: usize, compacted_before: Revision) -> Self {
+    /// recorded in the run's footer. With a `salt`, the run gets block checksums.
+    pub(super) fn new(filter_bytes: usize, compacted_before: Revision, salt: Option<Salt>) -> Self {
         let footer = Footer {
             oldest_revision: Revision::MAX,
             compacted_before,
@@ -76,6 +78,7 @@ impl RunBuilder {
             filter: vec![0; filter_bytes],
             pending_hashes: Vec::new(),
             footer,
+            salt,
         }
     }
 
@@ -103,7 +106,9 @@ impl RunBuilder {
             prefetch_lines(&self.filter[hash.block_offset(self.filter.len())..], 1);
             self.pending_hashes.push(hash);
         }
-        let leaf_target_bytes = leaf_end(footer.nodes_end as usize) - footer.nodes_end as usize;
+        let leaf_bytes = leaf_end(footer.nodes_end as usize) - footer.nodes_end as usize;
+        let leaf_target_bytes =
+            leaf_bytes - self.salt.map_or(0, |_| checksum_bytes_for(leaf_bytes));
         // Estimate the next entry's size from the entry just added, to end the leaf before it
         // overflows its page. The rest of the page becomes padding, so the cap bounds the wasted
         // space.
@@ -150,8 +155,8 @@ impl RunBuilder {
         let separator =
             IndexEntry { is_live: false, was_live: false, payload: &payload, ..first_entry };
         parent.node.push(&separator, None);
-        self.footer.nodes_end += current.node.bytes() as u64;
-        current.node.finish(level > 0, out);
+        let offset = self.footer.nodes_end as usize;
+        self.footer.nodes_end += current.node.finish(level > 0, self.salt, offset, out) as u64;
         if parent.node.bytes() >= BRANCH_BYTES && parent.node.len() >= 2 {
             RarePath::FullBranch.mark_test_coverage();
             self.end_node(level + 1, out);
@@ -183,21 +188,35 @@ impl RunBuilder {
         }
         let nodes_end = self.footer.nodes_end as usize;
         // Pad with zeros, so that the Bloom filter begins at a multiple of its block size.
-        out.resize(out.len() + nodes_end.next_multiple_of(filter::BLOCK_BYTES) - nodes_end, 0);
+        let filter_offset = nodes_end.next_multiple_of(filter::BLOCK_BYTES);
+        out.resize(out.len() + filter_offset - nodes_end, 0);
+        if let Some(salt) = self.salt {
+            filter::add_checksums(&mut self.filter, filter_offset, salt);
+        }
         out.append(&mut self.filter);
         self.footer.encode(out);
+        if let Some(salt) = self.salt {
+            salt.encode(out);
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::blocks::FileFormat;
 
     /// `Run::check` builds a run again and compares the bytes. So any other encoding reports
     /// existing files as damaged.
     #[test]
     fn the_bytes_of_a_run_never_change() {
-        let mut builder = RunBuilder::new(1024, Revision(0));
+        let checksums =
+            [FileFormat::PageChecksums, FileFormat::BlockChecksums].map(checksum_of_run);
+        assert_eq!(checksums, [1_182_134_636, 2_948_807_810]);
+    }
+
+    fn checksum_of_run(format: FileFormat) -> u32 {
+        let mut builder = RunBuilder::new(1024, Revision(0), format.salt_for(7));
         let mut bytes = Vec::new();
         for number in 0..3000 {
             let key = format!("{}{:04}", "long/".repeat(40), number / 3);
@@ -213,6 +232,6 @@ mod tests {
         }
         builder.finish(&mut bytes);
         assert_eq!(builder.footer.height, 2);
-        assert_eq!(crc32fast::hash(&bytes), 1_182_134_636);
+        crc32fast::hash(&bytes)
     }
 }

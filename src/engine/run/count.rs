@@ -47,7 +47,7 @@ impl LiveKeyCounter<'_> {
         for index in first..end {
             let delta = leaf.live_key_delta(index)?;
             // If all changes count, the entry need not be decoded for its id.
-            if delta != 0 && (self.until == ChangeId::MAX || leaf.entry(index)?.id <= self.until) {
+            if delta != 0 && (self.until == ChangeId::MAX || leaf.head(index)?.id <= self.until) {
                 self.live_keys += delta;
             }
         }
@@ -58,7 +58,7 @@ impl LiveKeyCounter<'_> {
     /// Uses the prefix sums for the children that count as a whole, and descends into the others.
     /// Returns false if the budget has run out.
     fn add_node(&mut self, run: &Run, offset: u64, bounds: KeyBounds<'_>) -> Checked<bool> {
-        let (node, _) = run.node(offset as usize)?;
+        let node = run.node(offset as usize)?;
         if !node.is_branch() {
             self.add_leaf(&node, bounds)?;
             self.resume_offset = offset + 1;

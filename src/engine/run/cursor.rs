@@ -26,11 +26,10 @@ pub(super) struct RunPosition {
 pub(crate) struct RunCursor<'a> {
     /// `None` if the cursor reads only `leaf`, such as the write buffer.
     pub(crate) run: Option<&'a Run>,
-    /// Whether the cursor reads ahead, and verifies even the pages that were verified before.
+    /// Whether the cursor reads ahead.
     is_full_scan: bool,
     leaf: RunNode<'a>,
     entry_index: usize,
-    pub(super) leaf_offset: usize,
     next_node_offset: usize,
     /// `None` before the first seek, and at the end of the run.
     pub(crate) entry: Option<IndexEntry<'a>>,
@@ -62,19 +61,23 @@ impl<'a> RunCursor<'a> {
     /// The position with which [`RunCursor::for_full_scan`] continues at this cursor's entry.
     pub(super) fn resume_position(&self) -> RunPosition {
         match self.entry {
-            Some(_) => RunPosition { node_offset: self.leaf_offset, entry_index: self.entry_index },
+            Some(_) => {
+                RunPosition { node_offset: self.leaf_offset(), entry_index: self.entry_index }
+            }
             None => RunPosition { node_offset: self.next_node_offset, entry_index: 0 },
         }
+    }
+
+    pub(super) fn leaf_offset(&self) -> usize {
+        self.leaf.offset()
     }
 
     /// Moves to the first entry that is not before `(key, id)`.
     #[inline]
     pub(crate) fn seek(&mut self, key: &[u8], id: ChangeId) -> Checked<()> {
         if let Some(run) = self.run {
-            self.leaf_offset = run.leaf_offset_of(key, id)?;
-            let (leaf, next_node_offset) = run.node(self.leaf_offset)?;
-            self.leaf = leaf;
-            self.next_node_offset = next_node_offset;
+            self.leaf = run.node(run.leaf_offset_of(key, id)?)?;
+            self.next_node_offset = self.leaf.end_offset();
         }
         self.entry_index = self.leaf.count_before(key, id)?;
         self.load_entry()
@@ -135,12 +138,11 @@ impl<'a> RunCursor<'a> {
     fn next_leaf(&mut self) -> Checked<bool> {
         let Some(run) = self.run else { return Ok(false) };
         while self.next_node_offset < run.nodes_end() {
-            self.leaf_offset = self.next_node_offset;
-            let (node, next_node_offset) = run.read_node(self.leaf_offset, self.is_full_scan)?;
+            let node = run.node(self.next_node_offset)?;
             if self.is_full_scan {
-                run.blob.read_ahead(self.leaf_offset, next_node_offset);
+                run.blob.read_ahead(node.offset(), node.end_offset());
             }
-            self.next_node_offset = next_node_offset;
+            self.next_node_offset = node.end_offset();
             if !node.is_branch() {
                 self.leaf = node;
                 self.entry_index = 0;

@@ -1,9 +1,12 @@
 //! A split block Bloom filter: a key sets one bit in each of the eight words of one block, so a
-//! look-up has one cache miss.
+//! look-up has one cache miss. In a file, the last word is the checksum of the other seven.
+
+use crate::blocks::{BLOCK_CHECKSUM_BYTES, Salt};
 
 pub(super) const BLOCK_BYTES: usize = 32;
-/// Filter bits for each key. At this size, one look-up in 700 of a missing key passes the filter. A
-/// look-up tests a dozen filters, and no prefetch hides the cache misses that follow a false match.
+/// Filter bits for each key. At this size, one look-up in 700 of a missing key passes the filter,
+/// and one in 400 with a checksum. A look-up tests a dozen filters, and no prefetch hides the cache
+/// misses that follow a false match.
 const BITS_PER_KEY: u64 = 16;
 /// Odd multipliers that derive a bit position from a key's hash, one for each word of a Bloom
 /// filter block.
@@ -63,10 +66,26 @@ impl FilterProbe {
         Self { hash, word_masks: hash.word_masks() }
     }
 
+    /// `words` are those of a block, without its checksum.
     #[inline(always)]
-    pub(super) fn may_be_in(&self, block: &[u8]) -> bool {
-        let words = block[..BLOCK_BYTES].as_chunks().0.iter().zip(&self.word_masks);
+    pub(super) fn may_be_in(&self, words: &[u8]) -> bool {
+        let words = words.as_chunks().0.iter().zip(&self.word_masks);
         words.fold(0, |missing, (word, bit)| missing | bit & !u32::from_le_bytes(*word)) == 0
+    }
+}
+
+/// The words of a block that has a checksum. `None` if it does not match.
+#[inline(always)]
+pub(super) fn verified_words(block: &[u8], offset: usize, salt: Salt) -> Option<&[u8]> {
+    let (words, checksum) = block[..BLOCK_BYTES].split_at(BLOCK_BYTES - BLOCK_CHECKSUM_BYTES);
+    (salt.checksum(offset, words) == checksum).then_some(words)
+}
+
+/// Replaces the last word of each block. `offset` is that of the filter in its run.
+pub(super) fn add_checksums(filter: &mut [u8], offset: usize, salt: Salt) {
+    for (number, block) in filter.chunks_exact_mut(BLOCK_BYTES).enumerate() {
+        let (words, checksum) = block.split_at_mut(BLOCK_BYTES - BLOCK_CHECKSUM_BYTES);
+        checksum.copy_from_slice(&salt.checksum(offset + number * BLOCK_BYTES, words));
     }
 }
 

@@ -11,6 +11,7 @@ use urd_base::ids::Revision;
 use super::build::RunBuilder;
 use super::cursor::RunPosition;
 use super::{IndexEntry, Run, RunCursor, RunNode, RunQueue, filter, total_bytes, total_entries};
+use crate::blocks::Salt;
 use crate::damage::Checked;
 
 pub(crate) struct Merge {
@@ -25,12 +26,17 @@ pub(crate) struct Merge {
 impl Merge {
     /// The oldest run of an index needs no Bloom filter, since nearly all look-ups that reach it
     /// find their key.
-    pub(crate) fn new(inputs: Vec<Arc<Run>>, compacted_before: Revision, has_filter: bool) -> Self {
+    pub(crate) fn new(
+        inputs: Vec<Arc<Run>>,
+        compacted_before: Revision,
+        has_filter: bool,
+        salt: Option<Salt>,
+    ) -> Self {
         let filter_bytes = if has_filter { filter::bytes_for(total_entries(&inputs)) } else { 0 };
         Self {
             resume_positions: vec![RunPosition::default(); inputs.len()],
             inputs,
-            builder: RunBuilder::new(filter_bytes, compacted_before),
+            builder: RunBuilder::new(filter_bytes, compacted_before, salt),
             compacted_before,
         }
     }
@@ -56,11 +62,11 @@ impl Merge {
             .iter()
             .map(|run| RunCursor::for_full_scan(run, RunPosition::default()))
             .collect::<Checked<Vec<_>>>()?;
-        let mut leaf_cursor = RunCursor::of_leaf(leaf);
+        let mut leaf_cursor = RunCursor::of_leaf(leaf.clone());
         leaf_cursor.load_entry()?;
         cursors.push(leaf_cursor);
         let entry_count = total_entries(runs) + leaf.len() as u64;
-        let mut builder = RunBuilder::new(filter::bytes_for(entry_count), compacted_before);
+        let mut builder = RunBuilder::new(filter::bytes_for(entry_count), compacted_before, None);
         // The capacity is only an estimate.
         let mut out = Vec::with_capacity(total_bytes(runs) as usize + 64 * leaf.len() + 256);
         merge(&mut RunQueue::new(cursors), compacted_before, usize::MAX, &mut builder, &mut out)?;
@@ -113,8 +119,11 @@ impl Run {
     /// Verifies the whole run: its entries must be sorted, and encoding them again must give the
     /// same bytes.
     pub(crate) fn check(&self) -> Checked<()> {
-        let mut builder =
-            RunBuilder::new(self.footer.filter_bytes as usize, self.footer.compacted_before);
+        let mut builder = RunBuilder::new(
+            self.footer.filter_bytes as usize,
+            self.footer.compacted_before,
+            self.salt,
+        );
         let mut cursor = RunCursor::for_full_scan(self, RunPosition::default())?;
         let mut rebuilt = Vec::new();
         let mut compared_bytes = 0;
@@ -125,7 +134,7 @@ impl Run {
             // A stored revision that is out of range is decoded as `Revision::MAX`, which no change
             // has.
             if !is_in_order || entry.id.revision == Revision::MAX {
-                return Err(self.blob.damage(cursor.leaf_offset, "an entry is out of order"));
+                return Err(self.blob.damage(cursor.leaf_offset(), "an entry is out of order"));
             }
             // Pass no encoded bytes, so that the builder encodes the entry anew.
             builder.push(&entry, None, &mut rebuilt);
@@ -146,7 +155,7 @@ impl Run {
     /// Fails unless the run has the bytes `expected` at `offset`. Returns the offset after them.
     fn expect_bytes(&self, offset: usize, expected: &[u8]) -> Checked<usize> {
         let end = offset + expected.len();
-        if self.blob.read_reverified(offset..end)? != expected {
+        if self.blob.read(offset..end)? != expected {
             return Err(self.blob.damage(offset, "the nodes do not match the entries"));
         }
         Ok(end)

@@ -22,19 +22,19 @@ impl Run {
         let mut offset = self.footer.root_offset as usize;
         let mut level = self.footer.height as u32;
         loop {
-            let (node, _) = self.node(offset)?;
+            let node = self.node(offset)?;
             let first = node.count_up_to_key(from)?;
             let end =
                 bounds.to.map_or(Ok(node.len()), |to| node.count_before(to, ChangeId::MAX))?;
             if first < end {
-                let key = node.entry(first.midpoint(end))?.key;
+                let key = node.head(first.midpoint(end))?.key;
                 let entries =
                     TYPICAL_CELLS.saturating_pow(level).saturating_mul((end - first) as u64);
                 return Ok(Some(Middle { key, entries }));
             }
             let Some(before) = first.checked_sub(1) else { return Ok(None) };
             if !node.is_branch() {
-                let key = node.entry(before)?.key;
+                let key = node.head(before)?.key;
                 return Ok((key == from).then_some(Middle { key, entries: 0 }));
             }
             offset = ChildPointer::decode(&node, before)?.offset as usize;

@@ -29,15 +29,16 @@ pub use self::prefetch::Residence;
 pub(crate) use self::prefetch::descend;
 pub use self::queue::Direction;
 pub(crate) use self::queue::RunQueue;
-use crate::blob::Blob;
+use crate::blob::{Blob, BlobFooter};
+use crate::blocks::Salt;
 use crate::change::{ChangeId, decode_revision, encode_revision};
 use crate::damage::Checked;
 use crate::map::prefetch_lines;
 
 const FOOTER_BYTES: usize = 10 * 8;
-/// Cache lines to prefetch at the start of a node: enough for the header and the slot array of a
-/// typical node.
-const SLOT_LINES: usize = 6;
+/// Cache lines to prefetch at the start of a node: enough for the header and the slots of a typical
+/// one, and in a file for its checksums and the rest of the last block.
+const SLOT_LINES: [usize; 2] = [6, 10];
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Footer {
@@ -141,6 +142,9 @@ impl ChildPointer {
 pub(crate) struct Run {
     pub(crate) blob: Blob,
     pub(crate) footer: Footer,
+    /// `None` without block checksums: in memory, and in a file of format 4.
+    pub(crate) salt: Option<Salt>,
+    filter_offset: usize,
 }
 
 /// The bytes of all `runs`, without page checksums and trailers.
@@ -154,9 +158,11 @@ pub(crate) fn total_entries(runs: &[Arc<Run>]) -> u64 {
 
 impl Run {
     pub(crate) fn open(blob: Blob) -> Checked<Self> {
-        match Footer::decode(blob.footer(FOOTER_BYTES)?) {
-            Some(footer) if footer.fits((blob.len() - FOOTER_BYTES) as u64) => {
-                Ok(Self { blob, footer })
+        let BlobFooter { numbers, offset, salt } = blob.footer(FOOTER_BYTES)?;
+        match Footer::decode(numbers) {
+            Some(footer) if footer.fits(offset as u64) => {
+                let filter_offset = offset - footer.filter_bytes as usize;
+                Ok(Self { blob, footer, salt, filter_offset })
             }
             _ => Err(blob.damage(blob.len(), "the run's footer is invalid")),
         }
@@ -175,30 +181,21 @@ impl Run {
         self.footer.nodes_end as usize
     }
 
-    /// Returns the node at `offset`, and the offset of the next one.
     #[inline(always)]
-    fn read_node(&self, offset: usize, verifies_again: bool) -> Checked<(RunNode<'_>, usize)> {
-        // Read the node's length without verifying the checksum: the whole node, with its header,
-        // is verified next.
-        let length =
-            RunNode::length(self.blob.read_unverified(offset..offset + node::HEADER_BYTES)?);
-        let range = offset..offset + length;
-        let bytes =
-            if verifies_again { self.blob.read_reverified(range) } else { self.blob.read(range) };
-        let node = RunNode::parse(Some(&self.blob), bytes?);
-        Ok((node.ok_or_else(|| self.blob.damage(offset, "an invalid node"))?, offset + length))
+    fn node(&self, offset: usize) -> Checked<RunNode<'_>> {
+        RunNode::read(&self.blob, self.salt, offset)
     }
 
     #[inline]
-    fn node(&self, offset: usize) -> Checked<(RunNode<'_>, usize)> {
-        self.read_node(offset, false)
+    fn slot_lines(&self) -> usize {
+        SLOT_LINES[usize::from(self.salt.is_some())]
     }
 
     /// The byte offset of the child in which a search for `(key, id)` continues after the branch at
     /// `branch_offset`.
     #[inline(always)]
     fn child_offset(&self, branch_offset: usize, key: &[u8], id: ChangeId) -> Checked<usize> {
-        let (branch, _) = self.node(branch_offset)?;
+        let branch = self.node(branch_offset)?;
         Ok(ChildPointer::decode(&branch, branch.child_index_for(key, id)?)?.offset as usize)
     }
 
@@ -216,21 +213,34 @@ impl Run {
 
     #[inline]
     fn prefetch_slots(&self, node_offset: usize) {
-        prefetch_lines(self.blob.raw_bytes().get(node_offset..).unwrap_or_default(), SLOT_LINES);
+        let node = self.blob.raw_bytes().get(node_offset..).unwrap_or_default();
+        prefetch_lines(node, self.slot_lines());
     }
 
     #[inline]
     fn filter_block_offset(&self, hash: KeyHash) -> usize {
-        let bytes = self.footer.filter_bytes as usize;
-        self.blob.len() - FOOTER_BYTES - bytes + hash.block_offset(bytes)
+        self.filter_offset + hash.block_offset(self.footer.filter_bytes as usize)
     }
 
     /// Tests the Bloom filter. Always true for a run without one.
     #[inline(always)]
     pub(crate) fn may_have(&self, probe: &FilterProbe) -> Checked<bool> {
-        let block_offset = self.filter_block_offset(probe.hash);
-        Ok(self.footer.filter_bytes == 0
-            || probe.may_be_in(self.blob.read(block_offset..block_offset + filter::BLOCK_BYTES)?))
+        if self.footer.filter_bytes == 0 {
+            return Ok(true);
+        }
+        let offset = self.filter_block_offset(probe.hash);
+        let range = offset..offset + filter::BLOCK_BYTES;
+        let block = &self.blob.raw_bytes()[range.clone()];
+        let Some(salt) = self.salt else {
+            if self.blob.needs_checks() {
+                self.blob.read(range)?;
+            }
+            return Ok(probe.may_be_in(block));
+        };
+        match filter::verified_words(block, offset, salt) {
+            Some(words) => Ok(probe.may_be_in(words)),
+            None => Err(self.blob.damage(offset, "the filter checksum does not match")),
+        }
     }
 
     /// The run's last entry before a search bound. `count_before_bound` returns how many of a
@@ -247,7 +257,7 @@ impl Run {
         offset: usize,
         count_before_bound: &mut impl FnMut(&RunNode<'_>) -> Checked<usize>,
     ) -> Checked<Option<IndexEntry<'_>>> {
-        let (node, _) = self.node(offset)?;
+        let node = self.node(offset)?;
         let mut indexes_before_bound = (0..count_before_bound(&node)?).rev();
         if !node.is_branch() {
             return indexes_before_bound.next().map(|index| node.entry(index)).transpose();

@@ -4,23 +4,31 @@
 //! each has a cell's 16-bit offset and a *hint*: the two key bytes after the node's common prefix,
 //! which narrow a search without touching the cells. If the offsets need more bits, the slots have
 //! no hints.
+//!
+//! In a file, the header is followed by a checksum for each [block](crate::blocks) of the node. A
+//! [`RunNode`] verifies a block when it first reads it, so it must not be kept beyond one read.
 
+use std::cell::Cell;
 use std::cmp::Ordering;
 use std::ops::Range;
 
 use urd_base::numbers::{ByteReader, put_varint};
 
 use crate::blob::Blob;
+use crate::blocks::{BLOCK_BYTES, BLOCK_CHECKSUM_BYTES, Salt, blocks_of, checksum_bytes_for};
 use crate::change::{ChangeId, decode_revision, encode_revision};
 use crate::damage::{Checked, Damage};
 use crate::map::prefetch_lines;
 
 /// A branch node is complete once it has reached this size and has at least two children.
 pub(super) const BRANCH_BYTES: usize = 4096;
-pub(super) const HEADER_BYTES: usize = 8;
+const HEADER_BYTES: usize = 8;
 const SLOT_BYTES: usize = 4;
 /// Cache lines to prefetch where a search probably ends. They hold a few typical cells.
 const PREFETCHED_CELL_LINES: usize = 4;
+
+/// A node remembers for this many blocks that it has verified them.
+const REMEMBERED_BLOCKS: usize = 63;
 
 const IS_BRANCH: u8 = 1;
 const HAS_32_BIT_OFFSETS: u8 = 2;
@@ -86,40 +94,116 @@ impl<'a> IndexEntry<'a> {
     }
 }
 
-#[derive(Clone, Copy, Default)]
+#[derive(Clone, Default)]
 pub(crate) struct RunNode<'a> {
     slots: &'a [[u8; SLOT_BYTES]],
     cells: &'a [u8],
+    /// The run's data that contains the node. `None` for a node in the write buffer.
+    blob: Option<&'a Blob>,
+    /// The offset of the node in `blob`.
+    offset: usize,
+    /// The offset of `cells` in the node.
+    cells_offset: u32,
     flags: u8,
     /// Length of the prefix that all keys have in common.
     prefix_bytes: u8,
-    /// The run's data that contains the node, for damage reports. `None` for a node in the write
-    /// buffer.
-    blob: Option<&'a Blob>,
+    /// For the checksums of this node. It covers the header and the offset.
+    salt: Salt,
+    /// A bit for each block that must be verified before it is read. The highest one stands for all
+    /// further blocks.
+    unverified: Cell<u64>,
 }
 
 impl<'a> RunNode<'a> {
-    /// The length of the node that begins with `header`.
-    #[inline]
-    pub(super) fn length(header: &[u8]) -> usize {
-        ByteReader { unread: header }.u32().unwrap_or(0) as usize
+    /// The node at `offset` of a run that has `salt`.
+    #[inline(always)]
+    pub(super) fn read(blob: &'a Blob, salt: Option<Salt>, offset: usize) -> Checked<Self> {
+        let node = Self::unverified(blob, salt, offset);
+        let node = node.ok_or_else(|| blob.damage(offset, "an invalid node"))?;
+        if salt.is_some() {
+            node.unverified.set(u64::MAX);
+            let slots_end = node.cells_offset as usize;
+            node.verify_blocks(slots_end - size_of_val(node.slots)..slots_end)?;
+        } else if blob.needs_checks() {
+            blob.read(offset..node.end_offset())?;
+        }
+        Ok(node)
     }
 
-    /// `None` if the node is empty or truncated.
-    #[inline]
-    pub(super) fn parse(blob: Option<&'a Blob>, bytes: &'a [u8]) -> Option<Self> {
-        let (&[_, _, _, _, count_low, count_high, flags, prefix_bytes], rest) =
-            bytes.split_first_chunk()?;
+    /// Only for prefetching. `None` if the node is empty or truncated.
+    #[inline(always)]
+    pub(super) fn unverified(blob: &'a Blob, salt: Option<Salt>, offset: usize) -> Option<Self> {
+        let bytes = blob.raw_bytes().get(offset..blob.len())?;
+        let header = *bytes.first_chunk::<HEADER_BYTES>()?;
+        let [length @ .., count_low, count_high, flags, prefix_bytes] = header;
+        let length = u32::from_le_bytes(length) as usize;
         let count = usize::from(u16::from_le_bytes([count_low, count_high]));
-        if count == 0 {
-            return None;
-        }
-        let (slots, cells) = rest.split_at_checked(count * SLOT_BYTES)?;
-        Some(Self { slots: slots.as_chunks().0, cells, flags, prefix_bytes, blob })
+        let slots_offset = HEADER_BYTES + salt.map_or(0, |_| checksum_bytes_for(length));
+        let (slots, cells) =
+            bytes.get(slots_offset..length)?.split_at_checked(count * SLOT_BYTES)?;
+        (count > 0).then(|| Self {
+            slots: slots.as_chunks().0,
+            cells,
+            blob: Some(blob),
+            offset,
+            cells_offset: (slots_offset + slots.len()) as u32,
+            flags,
+            prefix_bytes,
+            salt: node_salt(salt.unwrap_or_default(), header, offset),
+            unverified: Cell::new(0),
+        })
     }
 
     pub(crate) fn leaf_over(slots: &'a [[u8; SLOT_BYTES]], cells: &'a [u8]) -> Self {
-        Self { slots, cells, flags: HAS_32_BIT_OFFSETS, prefix_bytes: 0, blob: None }
+        Self { slots, cells, flags: HAS_32_BIT_OFFSETS, ..Self::default() }
+    }
+
+    #[inline(always)]
+    pub(super) fn offset(&self) -> usize {
+        self.offset
+    }
+
+    /// The offset of the next node.
+    #[inline(always)]
+    pub(super) fn end_offset(&self) -> usize {
+        self.offset + self.cells_offset as usize + self.cells.len()
+    }
+
+    /// Verifies the first `bytes` bytes of the cell at `offset`.
+    #[inline(always)]
+    fn verify_cell(&self, offset: usize, bytes: usize) -> Checked<()> {
+        let unverified = self.unverified.get();
+        if unverified == 0 {
+            return Ok(());
+        }
+        let begin = self.cells_offset as usize + offset;
+        let bit_of = |byte: usize| (byte / BLOCK_BYTES).min(REMEMBERED_BLOCKS);
+        let bits = u64::MAX << bit_of(begin) & u64::MAX >> (63 - bit_of(begin + bytes - 1));
+        if unverified & bits == 0 { Ok(()) } else { self.verify_blocks(begin..begin + bytes) }
+    }
+
+    /// `range` counts from the beginning of the node.
+    #[inline(never)]
+    fn verify_blocks(&self, range: Range<usize>) -> Checked<()> {
+        let blob = self.blob.expect("invariant: only the nodes of runs have checksums");
+        let node = &blob.raw_bytes()[self.offset..self.end_offset()];
+        let slots_offset = self.cells_offset as usize - size_of_val(self.slots);
+        let (checksums, _) = node[HEADER_BYTES..slots_offset].as_chunks::<BLOCK_CHECKSUM_BYTES>();
+        let mut unverified = self.unverified.get();
+        for number in blocks_of(range) {
+            if number < REMEMBERED_BLOCKS {
+                if unverified >> number & 1 == 0 {
+                    continue;
+                }
+                unverified &= !(1 << number);
+            }
+            if self.salt.checksum(number, block(node, slots_offset, number)) != checksums[number] {
+                let offset = self.offset + number * BLOCK_BYTES;
+                return Err(blob.damage(offset, "the block checksum does not match"));
+            }
+        }
+        self.unverified.set(unverified);
+        Ok(())
     }
 
     pub(super) fn is_branch(&self) -> bool {
@@ -137,15 +221,33 @@ impl<'a> RunNode<'a> {
         (if self.flags & HAS_32_BIT_OFFSETS == 0 { slot & 0xffff } else { slot }) as usize
     }
 
-    /// Decodes the node's entry `index`, and returns it with its encoded bytes.
+    /// Decodes the cell at `offset`, and returns its entry with its encoded bytes.
     #[inline(always)]
-    pub(super) fn cell(&self, index: usize) -> Checked<(IndexEntry<'a>, &'a [u8])> {
-        let bytes = self.cells.get(self.cell_offset(index)..).unwrap_or_default();
+    fn decode_unverified(&self, offset: usize) -> Checked<(IndexEntry<'a>, &'a [u8])> {
+        let bytes = self.cells.get(offset..).unwrap_or_default();
         let mut input = ByteReader { unread: bytes };
         match IndexEntry::decode(&mut input) {
             Some(entry) => Ok((entry, &bytes[..bytes.len() - input.unread.len()])),
             None => Err(self.damage()),
         }
+    }
+
+    /// The node's entry `index`, with its encoded bytes.
+    #[inline(always)]
+    pub(super) fn cell(&self, index: usize) -> Checked<(IndexEntry<'a>, &'a [u8])> {
+        let offset = self.cell_offset(index);
+        let (entry, cell) = self.decode_unverified(offset)?;
+        self.verify_cell(offset, cell.len())?;
+        Ok((entry, cell))
+    }
+
+    /// The entry `index` without its payload, which may be long.
+    #[inline(always)]
+    pub(super) fn head(&self, index: usize) -> Checked<IndexEntry<'a>> {
+        let offset = self.cell_offset(index);
+        let (entry, cell) = self.decode_unverified(offset)?;
+        self.verify_cell(offset, cell.len() - entry.payload.len())?;
+        Ok(IndexEntry { payload: &[], ..entry })
     }
 
     #[inline(always)]
@@ -158,22 +260,20 @@ impl<'a> RunNode<'a> {
         if index < self.len() { self.entry(index).map(Some) } else { Ok(None) }
     }
 
-    /// The error for an undecodable entry. This can happen even after the page's checksum was
-    /// verified, since the kernel may evict the page and read it from the disk again.
+    /// The error for an undecodable entry.
     #[cold]
     #[inline(never)]
     pub(super) fn damage(&self) -> Box<Damage> {
-        let blob = self.blob.expect("invariant: a node in the heap is valid");
-        // The node's offset in the file. Its slots point into the blob, directly after the node's
-        // header.
-        let offset = self.slots.as_ptr().addr() - HEADER_BYTES - blob.raw_bytes().as_ptr().addr();
-        blob.damage(offset, "an invalid cell")
+        let blob = self.blob.expect("invariant: the write buffer is valid");
+        blob.damage(self.offset, "an invalid cell")
     }
 
     /// Reads only the first byte of the cell.
     #[inline]
     pub(super) fn live_key_delta(&self, index: usize) -> Checked<i64> {
-        let tag = u64::from(*self.cells.get(self.cell_offset(index)).ok_or_else(|| self.damage())?);
+        let offset = self.cell_offset(index);
+        let tag = u64::from(*self.cells.get(offset).ok_or_else(|| self.damage())?);
+        self.verify_cell(offset, 1)?;
         Ok(i64::from(tag & IS_LIVE != 0) - i64::from(tag & WAS_LIVE != 0))
     }
 
@@ -227,7 +327,7 @@ impl<'a> RunNode<'a> {
         let Range { start: mut low, end: mut high } = positions;
         while low < high {
             let middle = (low + high) / 2;
-            if is_before(self.entry(middle)?)? {
+            if is_before(self.head(middle)?)? {
                 low = middle + 1;
             } else {
                 high = middle;
@@ -258,13 +358,25 @@ impl<'a> RunNode<'a> {
         let nearby_index = if self.is_branch() { count.saturating_sub(1) } else { count };
         let nearby_index = nearby_index.min(self.len() - 1);
         let common_prefix =
-            self.entry(nearby_index)?.key.get(..prefix_bytes).ok_or_else(|| self.damage())?;
+            self.head(nearby_index)?.key.get(..prefix_bytes).ok_or_else(|| self.damage())?;
         Ok(match key[..key.len().min(prefix_bytes)].cmp(common_prefix) {
             Ordering::Less => 0,
             Ordering::Equal => count,
             Ordering::Greater => self.len(),
         })
     }
+}
+
+#[inline(always)]
+fn node_salt(of_run: Salt, header: [u8; HEADER_BYTES], offset: usize) -> Salt {
+    of_run.with(offset as u64).with(u64::from_le_bytes(header))
+}
+
+/// The bytes of `node` that the checksum `number` covers. The header and the checksums are left out.
+#[inline(always)]
+fn block(node: &[u8], slots_offset: usize, number: usize) -> &[u8] {
+    let bound = |number: usize| (number * BLOCK_BYTES).max(slots_offset).min(node.len());
+    &node[bound(number)..bound(number + 1)]
 }
 
 #[inline]
@@ -298,6 +410,7 @@ impl NodeBuilder {
         self.offsets.len()
     }
 
+    /// The length of the node without checksums.
     #[inline]
     pub(super) fn bytes(&self) -> usize {
         HEADER_BYTES + self.offsets.len() * SLOT_BYTES + self.cells.len()
@@ -324,8 +437,15 @@ impl NodeBuilder {
         key.expect("invariant: the cell was encoded here")
     }
 
-    /// Appends the node to `out`, and begins the next one.
-    pub(super) fn finish(&mut self, is_branch: bool, out: &mut Vec<u8>) {
+    /// Appends the node to `out`, and begins the next one. `offset` is that of the node in a run that
+    /// has `salt`. Returns its length.
+    pub(super) fn finish(
+        &mut self,
+        is_branch: bool,
+        salt: Option<Salt>,
+        offset: usize,
+        out: &mut Vec<u8>,
+    ) -> usize {
         let last_offset = *self.offsets.last().expect("invariant: a node has a cell");
         let is_wide = last_offset > 0xffff;
         // The keys are sorted, so all share the common prefix of the first and the last. Its length
@@ -335,21 +455,32 @@ impl NodeBuilder {
         } else {
             common_prefix_length(self.key(0), self.key(last_offset)).min(255)
         };
-        let bytes = u32::try_from(self.bytes()).expect("invariant: keys and records are bounded");
+        // The checksums take a part of the blocks that they are counted by.
+        let blocks = salt.map_or(0, |_| self.bytes().div_ceil(BLOCK_BYTES - BLOCK_CHECKSUM_BYTES));
+        let length = self.bytes() + blocks * BLOCK_CHECKSUM_BYTES;
+        let bytes = u32::try_from(length).expect("invariant: keys and records are bounded");
         let count = u16::try_from(self.len()).expect("invariant: a node is small");
-        out.extend_from_slice(&bytes.to_le_bytes());
-        out.extend_from_slice(&count.to_le_bytes());
-        out.extend([
-            u8::from(is_branch) * IS_BRANCH + u8::from(is_wide) * HAS_32_BIT_OFFSETS,
-            prefix_bytes as u8,
-        ]);
+        let flags = u8::from(is_branch) * IS_BRANCH + u8::from(is_wide) * HAS_32_BIT_OFFSETS;
+        let ([a, b, c, d], [count_low, count_high]) = (bytes.to_le_bytes(), count.to_le_bytes());
+        let header = [a, b, c, d, count_low, count_high, flags, prefix_bytes as u8];
+        let begin = out.len();
+        let slots_offset = HEADER_BYTES + blocks * BLOCK_CHECKSUM_BYTES;
+        out.extend_from_slice(&header);
+        out.resize(begin + slots_offset, 0);
         for &offset in &self.offsets {
             let hint = if is_wide { 0 } else { key_hint(self.key(offset), prefix_bytes) };
             out.extend_from_slice(&(u32::from(hint) << 16 | offset).to_le_bytes());
         }
         out.extend_from_slice(&self.cells);
+        let node = &mut out[begin..];
+        let salt = node_salt(salt.unwrap_or_default(), header, offset);
+        for number in 0..blocks {
+            let checksum = salt.checksum(number, block(node, slots_offset, number));
+            node[HEADER_BYTES..].as_chunks_mut().0[number] = checksum;
+        }
         self.cells.clear();
         self.offsets.clear();
+        length
     }
 }
 
@@ -366,28 +497,41 @@ mod tests {
             builder
                 .push(&IndexEntry { key, id, is_live: true, was_live: false, payload: b"" }, None);
         }
-        builder.finish(false, &mut bytes);
-        let node = RunNode::parse(None, &bytes).unwrap();
+        builder.finish(false, None, 0, &mut bytes);
+        let blob = Blob::in_memory(bytes);
+        let node = RunNode::read(&blob, None, 0).unwrap();
         assert_eq!(node.positions_with_hint_of(b"pod/a"), 0..1);
         assert_eq!(node.positions_with_hint_of(b"pod/ab9"), 1..3);
         assert_eq!(node.positions_with_hint_of(b"pod/ad"), 4..4);
     }
 
     #[test]
-    fn a_cell_that_changes_after_its_checksum_was_verified_is_damage() {
-        let mut builder = NodeBuilder::default();
-        let mut bytes = vec![0; 3];
-        let id = ChangeId::default();
-        builder.push(
-            &IndexEntry { key: b"k", id, is_live: true, was_live: false, payload: b"" },
-            None,
-        );
-        builder.finish(false, &mut bytes);
-        // The length of the key.
-        bytes[3 + HEADER_BYTES + SLOT_BYTES + 1] ^= 64;
-        let blob = Blob::in_memory(bytes);
-        let damage =
-            RunNode::parse(Some(&blob), &blob.raw_bytes()[3..]).unwrap().entry(0).unwrap_err();
-        assert_eq!(damage.to_string(), "memory: damaged at offset 3: an invalid cell");
+    fn no_flipped_bit_changes_what_a_node_of_any_length_returns() {
+        let salt = crate::blocks::FileFormat::BlockChecksums.salt_for(7);
+        for payload_bytes in (0..140).chain([4000, 9000]) {
+            let payload = vec![7; payload_bytes];
+            let id = ChangeId::default();
+            let entry =
+                |key| IndexEntry { key, id, is_live: true, was_live: false, payload: &payload };
+            let entries = [entry(b"key/a"), entry(b"key/b")];
+            let mut builder = NodeBuilder::default();
+            entries.iter().for_each(|entry| builder.push(entry, None));
+            let mut bytes = vec![0; 3];
+            builder.finish(false, salt, 3, &mut bytes);
+            let is_right = |bytes| -> Checked<bool> {
+                let blob = Blob::in_memory(bytes);
+                let node = RunNode::read(&blob, salt, 3)?;
+                Ok(node.count_before(b"key/b", id)? == 1
+                    && node.live_key_delta(1)? == 1
+                    && [node.entry(0)?, node.entry(1)?] == entries
+                    && (node.len(), node.end_offset()) == (2, blob.len()))
+            };
+            assert!(is_right(bytes.clone()).unwrap());
+            for offset in 3..bytes.len() {
+                let mut flipped = bytes.clone();
+                flipped[offset] ^= 1 << ((offset + payload_bytes) % 8);
+                assert!(is_right(flipped).unwrap_or(true), "{payload_bytes}: {offset}");
+            }
+        }
     }
 }

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use super::build::leaf_end;
 use super::filter::{BLOCK_BYTES, FilterProbe, KeyHash};
 use super::node::BRANCH_BYTES;
-use super::{IndexEntry, Run, SLOT_LINES, find_newest};
+use super::{IndexEntry, Run, RunNode, SLOT_LINES, find_newest};
 use crate::change::ChangeId;
 use crate::damage::Checked;
 use crate::map::{CACHE_LINE_BYTES, prefetch_lines};
@@ -45,19 +45,19 @@ impl<'r> Descent<'r, '_> {
 
     #[inline(always)]
     fn prefetch_slot_line(&self, line: usize) {
-        if let Some(run) = self.current_run() {
+        if let Some(run) = self.current_run().filter(|run| line < run.slot_lines()) {
             let offset = self.node_offset + line * CACHE_LINE_BYTES;
             prefetch_lines(run.blob.raw_bytes().get(offset..).unwrap_or_default(), 1);
         }
     }
 
     #[inline]
-    fn prefetch_cells(&self) -> Checked<()> {
-        if let Some(run) = self.current_run() {
-            let (node, _) = run.node(self.node_offset)?;
+    fn prefetch_cells(&self) {
+        if let Some(run) = self.current_run()
+            && let Some(node) = RunNode::unverified(&run.blob, run.salt, self.node_offset)
+        {
             node.prefetch_near(self.key);
         }
-        Ok(())
     }
 
     /// Moves one level down. A child on the disk is requested from it.
@@ -71,9 +71,8 @@ impl<'r> Descent<'r, '_> {
             Residence::Disk if self.levels_left == 0 => {
                 run.blob.prefetch_from_disk(offset..leaf_end(offset))
             }
-            // Prefetch a B-tree branch node from disk only before its first read: frequent reads
-            // then keep it in memory.
-            Residence::Disk if !run.blob.was_page_read(offset) => {
+            // Frequent reads keep the few higher branches in memory.
+            Residence::Disk if self.levels_left == 1 => {
                 run.blob.prefetch_from_disk(offset..offset + BRANCH_BYTES);
             }
             _ => {}
@@ -85,7 +84,7 @@ impl<'r> Descent<'r, '_> {
     #[inline]
     pub(crate) fn newest_entry(&self) -> Checked<Option<IndexEntry<'r>>> {
         let Some(run) = self.current_run() else { return Ok(None) };
-        let (leaf, _) = run.node(self.node_offset)?;
+        let leaf = run.node(self.node_offset)?;
         let index = leaf.count_before(self.key, ChangeId::MAX)?;
         let runs = match leaf.get(index)? {
             Some(entry) if entry.key == self.key => return Ok(Some(entry)),
@@ -140,12 +139,12 @@ pub(crate) fn descend<'r, 'k>(
     let mut pending: Vec<_> = descents.iter_mut().filter(|it| it.levels_left > 0).collect();
     while !pending.is_empty() {
         for descent in &pending {
-            descent.prefetch_cells()?;
+            descent.prefetch_cells();
         }
         for descent in &mut pending {
             descent.step_down(residence)?;
         }
-        for line in 0..SLOT_LINES {
+        for line in 0..SLOT_LINES[1] {
             for descent in &pending {
                 descent.prefetch_slot_line(line);
             }
@@ -156,14 +155,14 @@ pub(crate) fn descend<'r, 'k>(
     // wait for the disk.
     if residence == Residence::Memory {
         for descent in &descents {
-            descent.prefetch_cells()?;
+            descent.prefetch_cells();
         }
     }
     Ok(descents)
 }
 
 impl Run {
-    /// Starts to read this index run's Bloom filter and page checksums into the page cache.
+    /// Starts to read this index run's Bloom filter and what follows it into the page cache.
     pub(crate) fn request_filter(&self) {
         self.blob.prefetch_from_disk(self.nodes_end()..self.blob.raw_bytes().len());
     }

@@ -2,6 +2,7 @@
 
 mod edge_cases;
 mod faults;
+mod formats;
 mod job_choice;
 mod model;
 mod patches;
@@ -12,7 +13,9 @@ use urd_wal::disk::Disk;
 use crate::{Engine, EngineError, EngineSizes};
 
 fn small_engine() -> Engine {
-    Engine::new().with_sizes(EngineSizes::SMALL)
+    let mut engine = Engine::new().with_sizes(EngineSizes::SMALL);
+    engine.use_block_checksums();
+    engine
 }
 
 fn open_small(disk: &impl Disk) -> Result<Engine, EngineError> {

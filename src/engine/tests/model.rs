@@ -296,6 +296,7 @@ fn run(seed: u64, sizes: &[EngineSizes]) {
                 engine.clear_keys();
                 model = Model { tables: model.tables, ..Model::default() };
             }
+            134 => engine.use_block_checksums(),
             140..143 => earlier = engine.publish(),
             150..190 => {
                 let some: Vec<_> = (0..40).map(|_| key(random, keys)).collect();

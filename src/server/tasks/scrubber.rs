@@ -40,9 +40,6 @@ use crate::tasks::slow_reader::SlowReader;
 /// yet, and the time is that of the member's first start.
 const SCRUBBED_FILE: &str = "scrubbed";
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
-/// A page's checksum is verified at its first read. Doing so at every read is too slow, so only
-/// this many repeated reads per `CHECK_INTERVAL`, of all pages together, verify a checksum again.
-const PAGE_RECHECKS_MAX: u32 = 512;
 /// Interval at which a damaged member checks whether it can stop for a repair.
 const STOP_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -89,8 +86,8 @@ impl Scrubber {
         modified_at(SCRUBBED_FILE).unwrap_or_else(SystemTime::now)
     }
 
-    /// Periodically saves a changed member list for use in repairs, reports known damage to health
-    /// probes, and refills the engine's budget for verifying page checksums on repeated reads.
+    /// Periodically saves a changed member list for use in repairs, and reports known damage to health
+    /// probes.
     async fn do_periodic_upkeep(&self) {
         let mut last_saved = None;
         loop {
@@ -101,8 +98,6 @@ impl Scrubber {
                 self.restarter().record_damage(RepairCause::Damaged, &damage.to_string());
             }
             let damage = self.restarter().first_damage();
-            // Once damage is known, every read verifies its pages again.
-            urd_engine::allow_rechecks(if damage.is_some() { u32::MAX } else { PAGE_RECHECKS_MAX });
             self.shard.state().scrubs.update(|it| it.damage = damage);
             if let Some(known) =
                 self.known_members().filter(|known| last_saved.as_ref() != Some(known))
