@@ -61,6 +61,8 @@ rare_paths! {
         CompactionInParts: "A compaction job marks its replaced versions in several parts.",
         Spill: "The changes of a partly applied entry are written to files.",
         SplitFlush: "A checkpoint writes the history to several files.",
+        MergeForReads: "Runs in memory are merged because range reads have wasted steps in them.",
+        SpillForReads: "Runs in memory are written to a file, to be merged with those in which reads have wasted steps.",
         MergeOfFiles: "A job merges files of an index.",
         Rewrite: "A job rewrites files of the history.",
         DefragmentationCommit: "A defragmentation begins the checkpoint that deletes the old files.",

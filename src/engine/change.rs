@@ -15,6 +15,9 @@ pub struct ChangeId {
 impl ChangeId {
     pub const MAX: Self = Self::last_of(Revision::MAX);
 
+    /// Before every change, so it follows all entries of a key in the index.
+    pub(crate) const MIN: Self = Self::first_of(Revision(i64::MIN));
+
     pub const fn first_of(revision: Revision) -> Self {
         Self { revision, sub: 0 }
     }

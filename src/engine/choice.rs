@@ -38,6 +38,13 @@ pub(crate) enum NextJob {
         role: FileRole,
         runs: Range<usize>,
     },
+    /// The same for the newest runs in memory.
+    MergeInMemory {
+        role: FileRole,
+        runs: Range<usize>,
+    },
+    /// Write the runs in memory to a file, because they may delete keys of the next merge.
+    Spill,
     /// Rewrite the history segments at these positions.
     Rewrite {
         segments: Range<usize>,
@@ -56,6 +63,11 @@ pub(crate) fn choose(plan: &JobPlan, data: &EngineReader, allowed: AllowedJobs) 
     let compact_until =
         allowed.compact_until.filter(|until| *until >= data.history.compacted_before);
     if let Some(next) = checkpoint_or_compaction(plan, allowed.checkpoint, compact_until) {
+        return next;
+    }
+    if allowed.merges
+        && let Some(next) = merge_for_reads(plan, data)
+    {
         return next;
     }
     if !allowed.merges || plan.found_no_merge_or_rewrite {
@@ -109,6 +121,28 @@ fn checkpoint_or_compaction(
         return Some(NextJob::Checkpoint);
     }
     None
+}
+
+/// A merge that range reads have paid for, or the spill that precedes it.
+fn merge_for_reads(plan: &JobPlan, data: &EngineReader) -> Option<NextJob> {
+    if plan.is_reading_memory() || plan.defragmentation.is_some() {
+        return None;
+    }
+    [FileRole::Keys, FileRole::Tables].into_iter().find_map(|role| {
+        let (index, _) = data.index(role);
+        if let Some(runs) = index.wasteful_runs_in_memory(&data.sizes) {
+            return Some(NextJob::MergeInMemory { role, runs });
+        }
+        let runs = index.wasteful_runs_in_files(&data.sizes)?;
+        if plan.is_running(JobKind::Merge) {
+            return None;
+        }
+        Some(if plan.has_spilled_for_merge {
+            NextJob::Merge { role, runs }
+        } else {
+            NextJob::Spill
+        })
+    })
 }
 
 /// Prefers a defragmentation, then a merge that drops many compacted entries, then the conversion of

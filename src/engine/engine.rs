@@ -220,6 +220,16 @@ impl Engine {
         }
     }
 
+    /// Removes a table record that the caller has just read, without looking it up again.
+    pub fn remove_known(&mut self, key: &[u8], value_bytes: usize) {
+        debug_assert!(
+            self.get(key).map_or(true, |stored| stored.map(<[u8]>::len) == Some(value_bytes)),
+            "invariant: the caller knows the record"
+        );
+        let position = self.data.tables.buffer_position_of(key, ChangeId::MAX);
+        self.write_table_record(position, key, Some(value_bytes), None);
+    }
+
     /// Returns whether `key` had a record before.
     fn set_table_record(&mut self, key: &[u8], value: Option<&[u8]>) -> Checked<bool> {
         let (entry, buffer_position) = self.data.tables.find(key, ChangeId::MAX)?;

@@ -23,6 +23,7 @@ use crate::directory::{self, EngineError};
 use crate::history::{Compaction, CompactionResult};
 use crate::manifest::Manifest;
 use crate::output::{FileRole, OutputFile};
+use crate::run::{Merge, Run};
 use crate::sizes::EngineSizes;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,6 +37,8 @@ pub enum JobKind {
     Compaction,
     /// Merges several index files into one.
     Merge,
+    /// Merges runs in memory that slow down range reads. Writes no file.
+    MergeInMemory,
     /// Copies the live records of history files into a new file, to free the space of compacted
     /// records.
     Rewrite,
@@ -56,6 +59,7 @@ pub(crate) enum JobWork {
     Spill(Vec<OutputFile>),
     Compaction(Compaction),
     MergeOrRewrite(OutputFile),
+    MergeInMemory(FileRole, Box<Merge>),
 }
 
 /// Background work of the engine. Run it, and pass the result to
@@ -76,7 +80,14 @@ pub struct JobResult {
     /// The files that the job has completed, even if it failed afterwards.
     pub(crate) files: Vec<(OutputFile, Blob)>,
     pub(crate) compaction: Option<CompactionResult>,
+    pub(crate) merged: Option<MergedInMemory>,
     pub(crate) result: Result<(), EngineError>,
+}
+
+pub(crate) struct MergedInMemory {
+    pub(crate) role: FileRole,
+    pub(crate) inputs: Vec<Arc<Run>>,
+    pub(crate) run: Run,
 }
 
 impl EngineJob {
@@ -88,6 +99,7 @@ impl EngineJob {
     pub async fn run<D: Disk>(self, disk: &D) -> JobResult {
         let Self { kind, number, work, sizes, is_canceled } = self;
         let mut files = Vec::new();
+        let mut merged = None;
         let result = match work {
             JobWork::Compaction(compaction) => {
                 return JobResult::of_compaction(
@@ -98,6 +110,14 @@ impl EngineJob {
             JobWork::MergeOrRewrite(output) => directory::write(disk, output, &sizes, &is_canceled)
                 .await
                 .map(|file| files.push(file)),
+            JobWork::MergeInMemory(role, mut merge) => {
+                let run_merge = move || {
+                    let run = merge.run_in_memory();
+                    MergedInMemory { role, inputs: merge.inputs, run }
+                };
+                merged = Some(disk.compute(run_merge).await);
+                Ok(())
+            }
             JobWork::Spill(outputs) => {
                 write_all(disk, outputs, &sizes, &is_canceled, &mut files).await
             }
@@ -105,7 +125,7 @@ impl EngineJob {
                 checkpoint.run(disk, &sizes, &is_canceled, &mut files).await
             }
         };
-        JobResult { kind, number, files, compaction: None, result }
+        JobResult { kind, number, files, compaction: None, merged, result }
     }
 
     /// Runs a compaction on this thread, for an engine without a directory.
@@ -190,7 +210,14 @@ impl JobResult {
             Ok(compaction) => (Some(compaction), Ok(())),
             Err(damage) => (None, Err(damage.into())),
         };
-        Self { kind: JobKind::Compaction, number, files: Vec::new(), compaction, result }
+        Self {
+            kind: JobKind::Compaction,
+            number,
+            files: Vec::new(),
+            compaction,
+            merged: None,
+            result,
+        }
     }
 
     pub fn has_found_no_space(&self) -> bool {

@@ -8,10 +8,7 @@ use crate::blob::{Blob, FileChecksummer, FileId, PAGE_BYTES};
 use crate::blocks::FileFormat;
 use crate::damage::Checked;
 use crate::history::{HistoryPart, Rewrite, Segment};
-use crate::run::{Merge, Run};
-
-/// Bytes that a job reads before it yields the CPU. Reading them takes about 300 us.
-const STEP_BYTES: usize = 64 << 10;
+use crate::run::{Merge, Run, STEP_BYTES};
 
 /// The kinds of data files, in the order in which the manifest lists them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -1,8 +1,8 @@
 //! The state of the background work.
 //!
 //! Merges of different runs, one rewrite and one checkpoint may run at the same time. A compaction
-//! can change the bitmap of any segment, so it excludes rewrites and checkpoints. A spill takes the
-//! place of a checkpoint.
+//! can change the bitmap of any segment, so it excludes rewrites and checkpoints. A spill or a
+//! merge in memory takes the place of a checkpoint.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -14,8 +14,9 @@ use crate::reader::EngineReader;
 use crate::run::Run;
 use crate::sizes::EngineSizes;
 
-/// The jobs that read the segments in memory, of which only one runs at a time.
-const READERS_OF_MEMORY: [JobKind; 3] = [JobKind::Checkpoint, JobKind::Spill, JobKind::Compaction];
+/// The jobs that read the segments or runs in memory, of which only one runs at a time.
+const READERS_OF_MEMORY: [JobKind; 4] =
+    [JobKind::Checkpoint, JobKind::Spill, JobKind::Compaction, JobKind::MergeInMemory];
 
 pub(crate) struct RunningJob {
     pub(crate) number: u64,
@@ -61,6 +62,8 @@ pub(crate) struct JobPlan {
     pub(crate) found_no_merge_or_rewrite: bool,
     /// Whether a compaction goes before a due checkpoint.
     pub(crate) is_compaction_next: bool,
+    /// Whether the spill before a merge for range reads has begun, and no merge since.
+    pub(crate) has_spilled_for_merge: bool,
     pub(crate) unwritten_bytes: u64,
     pub(crate) flushing_bytes: u64,
     pub(crate) spilled_bytes: u64,
@@ -128,10 +131,8 @@ impl JobPlan {
             _ => Vec::new(),
         };
         let excluded: &[JobKind] = match kind {
-            JobKind::Checkpoint | JobKind::Spill => &READERS_OF_MEMORY,
-            JobKind::Compaction => {
-                &[JobKind::Checkpoint, JobKind::Spill, JobKind::Compaction, JobKind::Rewrite]
-            }
+            JobKind::Checkpoint | JobKind::Spill | JobKind::MergeInMemory => &READERS_OF_MEMORY,
+            JobKind::Compaction => &[READERS_OF_MEMORY.as_slice(), &[JobKind::Rewrite]].concat(),
             JobKind::Rewrite => &[JobKind::Compaction, JobKind::Rewrite],
             JobKind::Merge => &[],
         };

@@ -131,12 +131,12 @@ impl EngineReader {
     }
 
     pub fn cursor_at(&self, key: &[u8]) -> Checked<TableCursor<'_>> {
-        TableCursor::new(&self.tables, key, None)
+        TableCursor::new(self, key, None)
     }
 
     /// The bound saves the cursor from scanning tombstones beyond `end`.
     pub fn cursor_in(&self, key: &[u8], end: Vec<u8>) -> Checked<TableCursor<'_>> {
-        TableCursor::new(&self.tables, key, Some(end))
+        TableCursor::new(self, key, Some(end))
     }
 }
 
@@ -155,13 +155,13 @@ impl EngineReader {
     /// Iterates in ascending order over the keys from `from` on, each with its newest index entry
     /// up to the change `until`.
     pub fn keys_from(&self, from: &[u8], until: ChangeId) -> Checked<KeyCursor<'_>> {
-        KeyCursor::ascending_from(&self.keys, from, until)
+        KeyCursor::ascending_from(self, FileRole::Keys, from, until)
     }
 
     /// Iterates backwards over the keys before `end` (`None`: all), each with its newest index
     /// entry up to the change `until`.
     pub fn keys_before(&self, end: Option<&[u8]>, until: ChangeId) -> Checked<KeyCursor<'_>> {
-        KeyCursor::descending_before(&self.keys, end, until)
+        KeyCursor::descending_before(self, end, until)
     }
 
     /// All versions that compactions have kept of the keys from `from` on, sorted by key, each

@@ -12,7 +12,8 @@ use crate::damage::Checked;
 use crate::directory::{CHECKPOINT_FILE, EngineError};
 use crate::engine::Engine;
 use crate::history::{Compaction, HistoryPart, Rewrite, Segment};
-use crate::job::{CheckpointWork, EngineJob, JobKind, JobResult, JobWork};
+use crate::index::{Index, MemoryMerges};
+use crate::job::{CheckpointWork, EngineJob, JobKind, JobResult, JobWork, MergedInMemory};
 use crate::manifest::Manifest;
 use crate::output::{FileRole, FileSource, OutputFile};
 use crate::plan::Defragmentation;
@@ -95,6 +96,22 @@ impl Engine {
             NextJob::Compaction { until } => Some(self.begin_compaction(until)),
             NextJob::Checkpoint => Some(self.begin_checkpoint()),
             NextJob::Merge { role, runs } => Some(self.begin_merge(role, runs)),
+            NextJob::MergeInMemory { role, runs } => {
+                RarePath::MergeForReads.mark_test_coverage();
+                let (index, compacted_before) = self.data.index(role);
+                let has_filter = true;
+                let merge =
+                    Merge::new(index.runs[runs].to_vec(), compacted_before, has_filter, None);
+                let (index, merges) = self.index_mut(role);
+                merges.freeze(index);
+                let work = JobWork::MergeInMemory(role, Box::new(merge));
+                Some(self.plan.register_job(JobKind::MergeInMemory, work, self.data.sizes))
+            }
+            NextJob::Spill => {
+                RarePath::SpillForReads.mark_test_coverage();
+                self.plan.has_spilled_for_merge = true;
+                Some(self.begin_spill())
+            }
             NextJob::Rewrite { segments } => {
                 RarePath::Rewrite.mark_test_coverage();
                 let parts = &self.data.history.frozen[segments];
@@ -130,8 +147,7 @@ impl Engine {
     pub fn next_job_within_write(&mut self, spill_bytes: u64, runs_max: u64) -> Option<EngineJob> {
         if self.plan.unwritten_bytes >= spill_bytes.max(1) && !self.plan.is_reading_memory() {
             RarePath::Spill.mark_test_coverage();
-            let work = JobWork::Spill(self.begin_flush());
-            return Some(self.plan.register_job(JobKind::Spill, work, self.data.sizes));
+            return Some(self.begin_spill());
         }
         // The inputs of a merge stay on disk until the next checkpoint, so merge only if it is urgent.
         if self.plan.runs_in_files <= runs_max {
@@ -143,7 +159,21 @@ impl Engine {
         Some(self.begin_merge(role, runs))
     }
 
+    fn begin_spill(&mut self) -> EngineJob {
+        let work = JobWork::Spill(self.begin_flush());
+        self.plan.register_job(JobKind::Spill, work, self.data.sizes)
+    }
+
+    fn index_mut(&mut self, role: FileRole) -> (&mut Index, &mut MemoryMerges) {
+        if role == FileRole::Keys {
+            (&mut self.data.keys, &mut self.key_merges)
+        } else {
+            (&mut self.data.tables, &mut self.table_merges)
+        }
+    }
+
     fn begin_merge(&mut self, role: FileRole, runs: std::ops::Range<usize>) -> EngineJob {
+        self.plan.has_spilled_for_merge = false;
         RarePath::MergeOfFiles.mark_test_coverage();
         let output = self.data.plan_merge(role, runs, self.plan.allocate_file_number());
         self.plan.register_job(JobKind::Merge, JobWork::MergeOrRewrite(output), self.data.sizes)
@@ -208,7 +238,7 @@ impl Engine {
     /// After [`EngineError::Full`] and [`EngineError::Canceled`] the engine goes on. After any
     /// other error it must not be used.
     pub fn finish(&mut self, job_result: JobResult) -> Result<JobStatistics, EngineError> {
-        let JobResult { kind, number, files, compaction, result } = job_result;
+        let JobResult { kind, number, files, compaction, merged, result } = job_result;
         let position = self.plan.running.iter().position(|job| job.number == number);
         let job = self.plan.running.remove(position.expect("invariant: the job is of this engine"));
         assert_eq!(job.kind, kind, "invariant: job {number} ends as what it began");
@@ -222,6 +252,13 @@ impl Engine {
             } else {
                 self.install_file(&output, blob)?;
             }
+        }
+        if let Some(MergedInMemory { role, inputs, run }) = merged
+            && !(job.were_keys_cleared && role == FileRole::Keys)
+        {
+            let (index, merges) = self.index_mut(role);
+            index.replace_runs(&inputs, run);
+            merges.unfreeze();
         }
         if let Some(compaction) = compaction
             && !job.were_keys_cleared

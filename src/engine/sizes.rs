@@ -29,6 +29,9 @@ pub struct EngineSizes {
     pub merge_at_once_bytes: u64,
     /// A step of an incremental merge reads at least this much.
     pub merge_step_bytes: usize,
+    /// The fixed cost of a merge in memory that range reads pay for, in steps of their cursors. A
+    /// cursor reports its wasted steps in portions of a 256th of this.
+    pub merge_start_steps: u64,
     /// The size of the history's write buffer. Segments in memory are joined until they have half
     /// of it. From 1 byte to 256 MiB.
     pub memory_segment_bytes: usize,
@@ -58,6 +61,7 @@ impl EngineSizes {
         buffer_entries: 256,
         merge_at_once_bytes: 128 << 10,
         merge_step_bytes: 1024,
+        merge_start_steps: 1 << 16,
         memory_segment_bytes: 128 << 10,
         file_segment_bytes: 64 << 20,
         compaction_changes: 1 << 19,
@@ -74,6 +78,7 @@ impl EngineSizes {
         buffer_entries: 16,
         merge_at_once_bytes: 2 << 10,
         merge_step_bytes: 64,
+        merge_start_steps: 16,
         memory_segment_bytes: 512,
         file_segment_bytes: 16 << 10,
         compaction_changes: 40,

@@ -239,7 +239,7 @@ impl<D: Disk> MemberUpkeep<D> {
                 let first = self.compaction_start_times.map_or(now, |starts| starts.first);
                 self.compaction_start_times = Some(CompactionStartTimes { first, latest: now });
             }
-            JobKind::Merge | JobKind::Rewrite => {}
+            JobKind::Merge | JobKind::MergeInMemory | JobKind::Rewrite => {}
         }
         world.spawn(async move { MemberEvent::JobDone(Box::new(job.run(&disk).await)) });
     }

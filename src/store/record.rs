@@ -63,6 +63,13 @@ impl<'a> LiveKeyValue<'a> {
         Some(Self { key: entry.key, id: entry.id, record })
     }
 
+    pub(super) fn detach(&self) -> DetachedKeyValue {
+        let VersionRecord { create_revision, version, lease, value } = self.record;
+        let record =
+            VersionRecord { create_revision, version, lease, value: (value.form, value.len) };
+        DetachedKeyValue { key: self.key.into(), id: self.id, record }
+    }
+
     /// This key-value with the bytes of its value, from the history.
     #[inline]
     pub(super) fn load(&self) -> Checked<LoadedKeyValue<'a>> {
@@ -74,6 +81,29 @@ impl<'a> LiveKeyValue<'a> {
         let VersionRecord { create_revision, version, lease, .. } = self.record;
         let record = KeyRecord { create_revision, version, lease, value };
         LoadedKeyValue { key: self.key, id: self.id, record }
+    }
+}
+
+/// A copy of a [`LiveKeyValue`] that outlives its reader.
+#[derive(Clone, Debug)]
+pub(super) struct DetachedKeyValue {
+    key: Box<[u8]>,
+    id: ChangeId,
+    /// With the form and the length of the value.
+    record: VersionRecord<(ValueForm, usize)>,
+}
+
+impl DetachedKeyValue {
+    pub(super) fn key_bytes(&self) -> usize {
+        self.key.len()
+    }
+
+    /// `reader` must still have this version.
+    pub(super) fn attach<'a>(&'a self, reader: &'a EngineReader) -> LiveKeyValue<'a> {
+        let VersionRecord { create_revision, version, lease, value: (form, len) } = self.record;
+        let value = UnreadValue { form, len, reader, id: self.id };
+        let record = VersionRecord { create_revision, version, lease, value };
+        LiveKeyValue { key: &self.key, id: self.id, record }
     }
 }
 

@@ -7,21 +7,21 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
 
-use urd_engine::{ChangeId, Checked, EngineReader};
+use urd_engine::{Checked, EngineReader};
 use urd_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 
 use super::encoding::{KeyValueFields, KeyValueShape};
-use super::record::LiveKeyValue;
-use super::walk::{WalkProgress, find_at};
+use super::record::{DetachedKeyValue, LiveKeyValue};
+use super::walk::WalkProgress;
 use super::work::spend;
 
 /// Estimated memory overhead of each key in the map that sorts a range, in addition to the bytes of
 /// the key and its value.
-const MAP_ENTRY_BYTES: usize = 168;
+const MAP_ENTRY_BYTES: usize = 232;
 /// Estimated memory overhead of each key in the finished result of a sorted range, in addition to
 /// the key's bytes.
-const QUEUE_ENTRY_BYTES: usize = 64;
-/// The [work](super::work) of inserting, removing or looking up one key.
+const QUEUE_ENTRY_BYTES: usize = 104;
+/// The [work](super::work) of inserting or removing one key.
 const KEY_WORK: usize = 128;
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -43,8 +43,7 @@ impl SortKey {
 
 #[derive(Clone, Debug)]
 struct SortedKey {
-    key: Box<[u8]>,
-    id: ChangeId,
+    key: DetachedKeyValue,
     /// Size of the key-value in the response.
     encoded_bytes: u64,
 }
@@ -89,16 +88,16 @@ impl Sorted {
             else {
                 return Ok(value_bytes);
             };
-            let ((sort_key, _), SortedKey { key, encoded_bytes, .. }) = last_entry.remove_entry();
+            let ((sort_key, _), SortedKey { key, encoded_bytes }) = last_entry.remove_entry();
             self.encoded_bytes -= encoded_bytes;
-            self.held_bytes -= MAP_ENTRY_BYTES + key.len() + sort_key.value_bytes();
+            self.held_bytes -= MAP_ENTRY_BYTES + key.key_bytes() + sort_key.value_bytes();
         }
-        let key = Box::<[u8]>::from(live.key);
+        let key = live.detach();
         let encoded_bytes = KeyValueFields::of(live, shape).field_len() as u64;
         self.encoded_bytes += encoded_bytes;
-        self.held_bytes += MAP_ENTRY_BYTES + key.len() + value_bytes;
-        let work = KEY_WORK + key.len() + value_bytes;
-        self.sort_map.insert(map_key, SortedKey { key, id: live.id, encoded_bytes });
+        self.held_bytes += MAP_ENTRY_BYTES + key.key_bytes() + value_bytes;
+        let work = KEY_WORK + key.key_bytes() + value_bytes;
+        self.sort_map.insert(map_key, SortedKey { key, encoded_bytes });
         Ok(work)
     }
 
@@ -144,14 +143,10 @@ impl Sorted {
         budget: &mut usize,
         mut visit: impl FnMut(&LiveKeyValue<'_>) -> Checked<usize>,
     ) -> Checked<WalkProgress> {
-        while let Some(SortedKey { key, id, encoded_bytes }) = self.sorted_queue.pop_front() {
+        while let Some(SortedKey { key, encoded_bytes }) = self.sorted_queue.pop_front() {
             self.encoded_bytes -= encoded_bytes;
-            self.held_bytes -= QUEUE_ENTRY_BYTES + key.len();
-            // The sort has kept only the key and the id of its change, so look up the key-value
-            // again.
-            let live =
-                find_at(reader, &key, id)?.expect("invariant: a snapshot keeps its versions");
-            spend(budget, visit(&live)?.saturating_add(KEY_WORK));
+            self.held_bytes -= QUEUE_ENTRY_BYTES + key.key_bytes();
+            spend(budget, visit(&key.attach(reader))?.saturating_add(KEY_WORK));
             if *budget == 0 && !self.sorted_queue.is_empty() {
                 return Ok(WalkProgress::More);
             }

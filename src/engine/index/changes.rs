@@ -101,7 +101,7 @@ impl<'a> Search<'a, '_> {
             if entry.id.revision < start {
                 cursor.skip_key(entry.key)?;
             } else {
-                cursor.skip_newer_than(entry.key, self.last_wanted())?;
+                cursor.skip_to(entry.key, self.last_wanted())?;
             }
         }
         Ok(true)

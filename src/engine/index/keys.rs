@@ -1,9 +1,13 @@
 //! Reads the keys of a range in their order, from all runs at once.
 
+use urd_base::ids::Revision;
+
 use super::Index;
 use super::gaps::Gap;
 use crate::change::ChangeId;
 use crate::damage::Checked;
+use crate::output::FileRole;
+use crate::reader::EngineReader;
 use crate::run::{Direction, IndexEntry, KeyBounds, RunCursor, RunQueue};
 
 /// After this many deleted keys in a row, a cursor first searches for the [end of the gap](super::gaps).
@@ -25,31 +29,54 @@ pub struct KeyCursor<'a> {
     gap_keys: u32,
     /// The value of `gap_keys` at which the rest of the gap is skipped.
     skip_at: u32,
+    /// A merge drops the keys that were deleted before this revision.
+    compacted_before: Revision,
+    /// The [wasted steps](super::waste) that are charged at a time.
+    charged_portion: u64,
 }
 
 impl<'a> KeyCursor<'a> {
     /// The cursor yields nothing before a seek.
-    fn new(index: &'a Index, until: ChangeId, direction: Direction) -> Self {
+    fn new(
+        reader: &'a EngineReader,
+        role: FileRole,
+        until: ChangeId,
+        direction: Direction,
+    ) -> Self {
+        let (index, compacted_before) = reader.index(role);
         let runs = index.runs.iter().filter(|run| run.footer.oldest_revision <= until.revision);
         let mut cursors = Vec::with_capacity(index.runs.len() + 1);
         cursors.extend(runs.map(|run| RunCursor::new(run)));
         cursors.push(RunCursor::of_leaf(index.buffer_as_leaf()));
-        let queue = RunQueue::new(cursors);
-        Self { index, until, direction, queue, gap_keys: 0, skip_at: GAP_KEYS_MIN }
+        Self {
+            index,
+            until,
+            direction,
+            queue: RunQueue::new(cursors),
+            gap_keys: 0,
+            skip_at: GAP_KEYS_MIN,
+            compacted_before,
+            charged_portion: reader.sizes.merge_start_steps / 256,
+        }
     }
 
-    pub(crate) fn ascending_from(index: &'a Index, from: &[u8], until: ChangeId) -> Checked<Self> {
-        let mut keys = Self::new(index, until, Direction::Ascending);
+    pub(crate) fn ascending_from(
+        reader: &'a EngineReader,
+        role: FileRole,
+        from: &[u8],
+        until: ChangeId,
+    ) -> Checked<Self> {
+        let mut keys = Self::new(reader, role, until, Direction::Ascending);
         keys.queue.seek(from)?;
         Ok(keys)
     }
 
     pub(crate) fn descending_before(
-        index: &'a Index,
+        reader: &'a EngineReader,
         end: Option<&[u8]>,
         until: ChangeId,
     ) -> Checked<Self> {
-        let mut keys = Self::new(index, until, Direction::Descending);
+        let mut keys = Self::new(reader, FileRole::Keys, until, Direction::Descending);
         keys.queue.seek_before(end)?;
         Ok(keys)
     }
@@ -116,25 +143,41 @@ impl<'a> KeyCursor<'a> {
         let Some((key, mut cursor_index)) = self.queue.sorted.pop() else { return Ok(None) };
         // Several runs may have the key, and come newest first. Take the first entry up to `until`,
         // and move all past the key.
-        let mut visible_entry = None;
+        let mut visible_entry: Option<IndexEntry<'a>> = None;
+        let mut is_newer_run_in_file = false;
+        let mut dead_steps = 0;
         loop {
             let cursor = &mut self.queue.cursors[cursor_index];
+            let is_hidden = visible_entry.is_some();
             let mut is_at_key = true;
-            if visible_entry.is_none() {
+            if !is_hidden {
                 if cursor.entry.is_some_and(|entry| entry.id > self.until) {
-                    cursor.skip_newer_than(key, self.until)?;
+                    cursor.skip_to(key, self.until)?;
                     is_at_key = cursor.entry.is_some_and(|entry| entry.key == key);
                 }
                 if is_at_key {
                     visible_entry = cursor.entry;
                 }
             }
-            match self.direction {
+            let steps = match self.direction {
                 Direction::Ascending if is_at_key => cursor.skip_key(key)?,
-                Direction::Ascending => {}
-                Direction::Descending => cursor.seek_before(Some(key))?,
-            }
+                Direction::Ascending => 0,
+                Direction::Descending => cursor.previous_key(key)?,
+            };
             let other_run_at_key = self.queue.sorted.pop_if(|(other, _)| *other == key);
+            let was_in_file = std::mem::replace(&mut is_newer_run_in_file, cursor.is_in_file());
+            if visible_entry.is_some_and(|it| !it.is_live && it.id.revision < self.compacted_before)
+            {
+                // The key goes only with a merge that includes the oldest of its runs.
+                dead_steps += steps;
+                if other_run_at_key.is_none() {
+                    cursor.charge(dead_steps, self.charged_portion);
+                }
+            } else if is_hidden && was_in_file == cursor.is_in_file() {
+                // A file's entry that is hidden by one in memory does not count, because new writes
+                // would soon hide it again.
+                cursor.charge(steps, self.charged_portion);
+            }
             self.queue.enqueue(cursor_index, self.direction);
             let Some((_, next_cursor_index)) = other_run_at_key else {
                 return Ok(Some((key, visible_entry)));
@@ -151,13 +194,20 @@ pub struct TableCursor<'a> {
 }
 
 impl<'a> TableCursor<'a> {
-    pub(crate) fn new(index: &'a Index, from: &[u8], end: Option<Vec<u8>>) -> Checked<Self> {
-        Ok(Self { keys: KeyCursor::ascending_from(index, from, ChangeId::MAX)?, end })
+    pub(crate) fn new(
+        reader: &'a EngineReader,
+        from: &[u8],
+        end: Option<Vec<u8>>,
+    ) -> Checked<Self> {
+        Ok(Self {
+            keys: KeyCursor::ascending_from(reader, FileRole::Tables, from, ChangeId::MAX)?,
+            end,
+        })
     }
 
-    /// Continues with the first record at or after `key`.
-    pub fn seek(&mut self, key: &[u8]) -> Checked<()> {
-        self.keys.queue.seek(key)
+    /// Skips the records before `key`.
+    pub fn skip_to(&mut self, key: &[u8]) -> Checked<()> {
+        self.keys.queue.skip_to(key)
     }
 
     /// The next key and value.

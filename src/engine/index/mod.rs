@@ -8,6 +8,7 @@ mod changes;
 mod count;
 mod gaps;
 mod keys;
+mod waste;
 mod writer;
 
 use std::sync::Arc;

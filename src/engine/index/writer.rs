@@ -9,7 +9,6 @@ use urd_base::coverage::RarePath;
 use urd_base::ids::Revision;
 
 use super::Index;
-use crate::blob::Blob;
 use crate::change::ChangeId;
 use crate::damage::unwrap_heap_read;
 use crate::run::{IndexEntry, Merge, Run, total_bytes};
@@ -46,20 +45,19 @@ pub(crate) fn run_count_to_merge(sizes: impl DoubleEndedIterator<Item = u64>) ->
 pub(crate) struct MemoryMerges {
     /// The unfinished merges, oldest first, each with its output so far.
     unfinished: Vec<(Merge, Vec<u8>)>,
-    /// The newest run that the current checkpoint writes. Only newer runs may be merged meanwhile.
+    /// The newest run that the current job reads. Only newer runs may be merged meanwhile.
     last_frozen_run: Option<Arc<Run>>,
 }
 
 impl MemoryMerges {
-    /// Reserves the current runs of `index` for a checkpoint: drops their unfinished merges, and
+    /// Reserves the current runs of `index` for a job: drops their unfinished merges, and
     /// starts no new ones.
     pub(crate) fn freeze(&mut self, index: &Index) {
-        debug_assert!(index.buffer_slots.is_empty(), "invariant: a checkpoint leaves out no entry");
         RarePath::MergeDropped.mark_test_coverage_if(!self.unfinished.is_empty());
         *self = Self { unfinished: Vec::new(), last_frozen_run: index.runs.last().cloned() };
     }
 
-    /// Releases the runs when the checkpoint has ended.
+    /// Releases the runs when the job has ended.
     pub(crate) fn unfreeze(&mut self) {
         self.last_frozen_run = None;
     }
@@ -117,7 +115,7 @@ impl Index {
         } else {
             self.runs.len()
         };
-        let run = open_run_in_memory(unwrap_heap_read(Merge::at_once(
+        let run = Run::in_memory(unwrap_heap_read(Merge::at_once(
             &self.runs[first_merged_now..],
             self.buffer_as_leaf(),
             compacted_before,
@@ -150,14 +148,14 @@ impl Index {
             let is_complete = unwrap_heap_read(merge.step(step_bytes, out));
             if is_complete {
                 RarePath::MergeInSteps.mark_test_coverage();
-                self.replace_runs(&merge.inputs, open_run_in_memory(std::mem::take(out)));
+                self.replace_runs(&merge.inputs, Run::in_memory(std::mem::take(out)));
             }
             !is_complete
         });
     }
 
     /// The newest runs, which a merge in memory may take. Earlier ones are in files, or are taken
-    /// by a merge or a checkpoint.
+    /// by a merge or a job.
     fn runs_free_to_merge(&self, merges: &MemoryMerges) -> &[Arc<Run>] {
         let last_merged = merges.unfinished.last().and_then(|(merge, _)| merge.inputs.last());
         let last_claimed = last_merged
@@ -186,11 +184,4 @@ impl Index {
             "invariant: the inputs of a merge are adjacent"
         );
     }
-}
-
-fn open_run_in_memory(mut body: Vec<u8>) -> Run {
-    if body.capacity() > 2 * body.len() {
-        body.shrink_to_fit();
-    }
-    unwrap_heap_read(Run::open(Blob::in_memory(body)))
 }

@@ -1,6 +1,7 @@
 //! Reads the entries of a run in their order.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 use super::filter::FilterProbe;
 use super::{IndexEntry, Run, RunNode};
@@ -8,9 +9,10 @@ use crate::change::ChangeId;
 use crate::damage::Checked;
 use crate::map::prefetch_lines;
 
-/// The cursor steps over at most this many entries of one key. For more, a seek from the root is
-/// cheaper.
-const STEPS_BEFORE_SEEK: usize = 8;
+/// The cursor steps over at most this many entries. For more, a seek nearby is cheaper.
+const STEPS_BEFORE_SEEK: usize = 3;
+/// A seek nearby costs about as much as this many steps.
+const STEPS_PER_SEEK: u64 = 8;
 /// A merge prefetches this far beyond the entry that it takes.
 const PREFETCH_DISTANCE_BYTES: usize = 1024;
 
@@ -29,12 +31,16 @@ pub(crate) struct RunCursor<'a> {
     /// Whether the cursor reads ahead.
     is_full_scan: bool,
     leaf: RunNode<'a>,
+    /// The parent of the leaf that the last seek from the root has found. Empty if there is none.
+    parent: RunNode<'a>,
     entry_index: usize,
     next_node_offset: usize,
     /// `None` before the first seek, and at the end of the run.
     pub(crate) entry: Option<IndexEntry<'a>>,
     /// The encoded bytes of `entry`.
     pub(super) cell: &'a [u8],
+    /// Wasted steps that the run has not been charged with yet.
+    wasted_steps: u64,
 }
 
 impl<'a> RunCursor<'a> {
@@ -76,11 +82,45 @@ impl<'a> RunCursor<'a> {
     #[inline]
     pub(crate) fn seek(&mut self, key: &[u8], id: ChangeId) -> Checked<()> {
         if let Some(run) = self.run {
-            self.leaf = run.node(run.leaf_offset_of(key, id)?)?;
+            self.leaf = run.leaf_of(key, id, &mut self.parent)?;
             self.next_node_offset = self.leaf.end_offset();
         }
         self.entry_index = self.leaf.count_before(key, id)?;
         self.load_entry()
+    }
+
+    /// Like `seek`, but faster if the entry is in the current leaf or in one of its siblings.
+    fn seek_nearby(&mut self, key: &[u8], id: ChangeId) -> Checked<()> {
+        let Some(run) = self.run else { return self.seek(key, id) };
+        // A position at either end of a node may belong to another one.
+        let is_inside = |node: &RunNode<'_>, count| 0 < count && count < node.len();
+        self.entry_index = self.leaf.count_before(key, id)?;
+        if !is_inside(&self.leaf, self.entry_index) {
+            let children = self.parent.count_up_to(key, id)?;
+            if !is_inside(&self.parent, children) {
+                return self.seek(key, id);
+            }
+            self.leaf = run.node(self.parent.child_offset(children - 1)?)?;
+            self.next_node_offset = self.leaf.end_offset();
+            self.entry_index = self.leaf.count_before(key, id)?;
+        }
+        self.load_entry()
+    }
+
+    /// Like `seek_before`, for a cursor that is at or after the entries of `key`. Returns the cost
+    /// in steps.
+    #[inline]
+    pub(crate) fn previous_key(&mut self, key: &[u8]) -> Checked<u64> {
+        let head_before =
+            |index: usize| index.checked_sub(1).map(|it| self.leaf.head(it)).transpose();
+        let Some(oldest) = head_before(self.entry_index)?.filter(|entry| entry.key < key) else {
+            return self.seek_before(Some(key)).map(|()| STEPS_PER_SEEK);
+        };
+        if head_before(self.entry_index - 1)?.is_some_and(|newer| newer.key != oldest.key) {
+            self.entry_index -= 1;
+            return self.load_entry().map(|()| 1);
+        }
+        self.seek_nearby(oldest.key, ChangeId::MAX).map(|()| STEPS_PER_SEEK)
     }
 
     /// Moves to the newest index entry of the greatest key below `key`. If `key` is `None`, of the
@@ -152,30 +192,44 @@ impl<'a> RunCursor<'a> {
         Ok(false)
     }
 
-    /// Skips the entries of `key` that are newer than `id`. The cursor must be at an entry of
-    /// `key`.
-    #[inline]
-    pub(crate) fn skip_newer_than(&mut self, key: &[u8], id: ChangeId) -> Checked<()> {
-        for _ in 0..STEPS_BEFORE_SEEK {
-            if !self.entry.is_some_and(|entry| entry.id > id && entry.key == key) {
-                return Ok(());
+    /// Like `seek`, for a cursor that is not after that entry. Returns the cost in steps.
+    #[inline(always)]
+    pub(crate) fn skip_to(&mut self, key: &[u8], id: ChangeId) -> Checked<u64> {
+        for steps in 0..STEPS_BEFORE_SEEK {
+            if self.entry.is_none_or(|entry| entry.compare_with(key, id).is_ge()) {
+                return Ok(steps as u64);
             }
             self.next_entry()?;
         }
-        self.seek(key, id)
+        self.seek_nearby(key, id).map(|()| STEPS_PER_SEEK)
     }
 
-    /// Moves from an entry of `key` to the next key.
+    /// Moves from an entry of `key` to the next key. Returns the cost in steps.
     #[inline]
-    pub(crate) fn skip_key(&mut self, key: &[u8]) -> Checked<()> {
-        for _ in 0..STEPS_BEFORE_SEEK {
+    pub(crate) fn skip_key(&mut self, key: &[u8]) -> Checked<u64> {
+        for steps in 1..=STEPS_BEFORE_SEEK {
             self.next_entry()?;
             if self.entry.is_none_or(|entry| entry.key != key) {
-                return Ok(());
+                return Ok(steps as u64);
             }
         }
-        // Appending a zero byte gives the smallest greater key.
-        self.seek(&[key, &[0]].concat(), ChangeId::MAX)
+        self.seek_nearby(key, ChangeId::MIN).map(|()| STEPS_PER_SEEK)
+    }
+
+    pub(crate) fn is_in_file(&self) -> bool {
+        self.run.is_some_and(|run| run.blob.file_id().is_some())
+    }
+
+    /// Charges the run with `steps` that a merge would have saved. Threads share the run, so it
+    /// gets only whole portions.
+    #[inline]
+    pub(crate) fn charge(&mut self, steps: u64, portion: u64) {
+        self.wasted_steps += steps;
+        if self.wasted_steps > portion
+            && let Some(run) = self.run
+        {
+            run.wasted_steps.fetch_add(std::mem::take(&mut self.wasted_steps), Relaxed);
+        }
     }
 }
 

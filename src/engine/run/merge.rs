@@ -7,12 +7,16 @@
 use std::sync::Arc;
 
 use urd_base::ids::Revision;
+use urd_base::io_scheduler::JobPace;
 
 use super::build::RunBuilder;
 use super::cursor::RunPosition;
 use super::{IndexEntry, Run, RunCursor, RunNode, RunQueue, filter, total_bytes, total_entries};
 use crate::blocks::Salt;
-use crate::damage::Checked;
+use crate::damage::{Checked, unwrap_heap_read};
+
+/// Bytes that a job reads before it yields the CPU. Reading them takes about 300 us.
+pub(crate) const STEP_BYTES: usize = 64 << 10;
 
 pub(crate) struct Merge {
     /// The runs to merge, the oldest first.
@@ -50,6 +54,16 @@ impl Merge {
         let is_complete = merge(&mut queue, self.compacted_before, bytes, &mut self.builder, out)?;
         self.resume_positions = queue.cursors.iter().map(RunCursor::resume_position).collect();
         Ok(is_complete)
+    }
+
+    /// Takes all steps of a background job whose inputs and result are in memory.
+    pub(crate) fn run_in_memory(&mut self) -> Run {
+        let mut pace = JobPace::start();
+        let mut out = Vec::with_capacity(total_bytes(&self.inputs) as usize);
+        while !unwrap_heap_read(self.step(STEP_BYTES, &mut out)) {
+            pace.pause();
+        }
+        Run::in_memory(out)
     }
 
     /// Merges `runs` and the newer entries of `leaf` in one step, and returns the new run.

@@ -1,6 +1,6 @@
 //! Estimates the number of a run's entries in a key range, and finds a key that halves them.
 
-use super::{ChildPointer, KeyBounds, Run};
+use super::{KeyBounds, Run};
 use crate::change::ChangeId;
 use crate::damage::Checked;
 
@@ -37,7 +37,7 @@ impl Run {
                 let key = node.head(before)?.key;
                 return Ok((key == from).then_some(Middle { key, entries: 0 }));
             }
-            offset = ChildPointer::decode(&node, before)?.offset as usize;
+            offset = node.child_offset(before)?;
             level = level.saturating_sub(1);
         }
     }

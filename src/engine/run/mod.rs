@@ -15,6 +15,7 @@ mod prefetch;
 mod queue;
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 
 use urd_base::ids::Revision;
 use urd_base::numbers::{ByteReader, put_numbers};
@@ -22,7 +23,7 @@ use urd_base::numbers::{ByteReader, put_numbers};
 pub(crate) use self::count::{KeyBounds, LiveKeyCounter};
 pub(crate) use self::cursor::{RunCursor, find_newest};
 use self::filter::{FilterProbe, KeyHash};
-pub(crate) use self::merge::Merge;
+pub(crate) use self::merge::{Merge, STEP_BYTES};
 pub use self::node::IndexEntry;
 pub(crate) use self::node::RunNode;
 pub use self::prefetch::Residence;
@@ -32,7 +33,7 @@ pub(crate) use self::queue::RunQueue;
 use crate::blob::{Blob, BlobFooter};
 use crate::blocks::Salt;
 use crate::change::{ChangeId, decode_revision, encode_revision};
-use crate::damage::Checked;
+use crate::damage::{Checked, unwrap_heap_read};
 use crate::map::prefetch_lines;
 
 const FOOTER_BYTES: usize = 10 * 8;
@@ -139,12 +140,21 @@ impl ChildPointer {
     }
 }
 
+impl RunNode<'_> {
+    #[inline(always)]
+    fn child_offset(&self, index: usize) -> Checked<usize> {
+        Ok(ChildPointer::decode(self, index)?.offset as usize)
+    }
+}
+
 pub(crate) struct Run {
     pub(crate) blob: Blob,
     pub(crate) footer: Footer,
     /// `None` without block checksums: in memory, and in a file of format 4.
     pub(crate) salt: Option<Salt>,
     filter_offset: usize,
+    /// The steps of range reads that a merge with the newer runs would have saved.
+    pub(crate) wasted_steps: AtomicU64,
 }
 
 /// The bytes of all `runs`, without page checksums and trailers.
@@ -162,10 +172,17 @@ impl Run {
         match Footer::decode(numbers) {
             Some(footer) if footer.fits(offset as u64) => {
                 let filter_offset = offset - footer.filter_bytes as usize;
-                Ok(Self { blob, footer, salt, filter_offset })
+                Ok(Self { blob, footer, salt, filter_offset, wasted_steps: AtomicU64::new(0) })
             }
             _ => Err(blob.damage(blob.len(), "the run's footer is invalid")),
         }
+    }
+
+    pub(crate) fn in_memory(mut body: Vec<u8>) -> Self {
+        if body.capacity() > 2 * body.len() {
+            body.shrink_to_fit();
+        }
+        unwrap_heap_read(Self::open(Blob::in_memory(body)))
     }
 
     /// The run as an index holds it. `None` if it has no entries: such a run has no root to search.
@@ -191,24 +208,21 @@ impl Run {
         SLOT_LINES[usize::from(self.salt.is_some())]
     }
 
-    /// The byte offset of the child in which a search for `(key, id)` continues after the branch at
-    /// `branch_offset`.
-    #[inline(always)]
-    fn child_offset(&self, branch_offset: usize, key: &[u8], id: ChangeId) -> Checked<usize> {
-        let branch = self.node(branch_offset)?;
-        Ok(ChildPointer::decode(&branch, branch.child_index_for(key, id)?)?.offset as usize)
-    }
-
-    /// The byte offset of the B-tree leaf in which the entry `(key, id)` belongs. The leaf itself
-    /// is not read.
+    /// The leaf in which the entry `(key, id)` belongs. Its parent goes to `parent`.
     #[inline]
-    fn leaf_offset_of(&self, key: &[u8], id: ChangeId) -> Checked<usize> {
+    fn leaf_of<'a>(
+        &'a self,
+        key: &[u8],
+        id: ChangeId,
+        parent: &mut RunNode<'a>,
+    ) -> Checked<RunNode<'a>> {
         let mut offset = self.footer.root_offset as usize;
         for _ in 0..self.footer.height {
-            offset = self.child_offset(offset, key, id)?;
+            *parent = self.node(offset)?;
+            offset = parent.child_offset(parent.child_index_for(key, id)?)?;
             self.prefetch_slots(offset);
         }
-        Ok(offset)
+        self.node(offset)
     }
 
     #[inline]
@@ -265,10 +279,9 @@ impl Run {
         // Try the children from right to left: a child's separator key may be below the search
         // bound, but none of its entries.
         for index in indexes_before_bound {
-            if let Some(entry) = self.last_entry_in_subtree(
-                ChildPointer::decode(&node, index)?.offset as usize,
-                count_before_bound,
-            )? {
+            if let Some(entry) =
+                self.last_entry_in_subtree(node.child_offset(index)?, count_before_bound)?
+            {
                 return Ok(Some(entry));
             }
         }

@@ -30,6 +30,9 @@ const PREFETCHED_CELL_LINES: usize = 4;
 /// A node remembers for this many blocks that it has verified them.
 const REMEMBERED_BLOCKS: usize = 63;
 
+/// More entries than this with the same hint are often the versions of one key.
+const FEW_ENTRIES: usize = 4;
+
 const IS_BRANCH: u8 = 1;
 const HAS_32_BIT_OFFSETS: u8 = 2;
 
@@ -285,13 +288,19 @@ impl<'a> RunNode<'a> {
 
     /// The number of the node's entries whose key is not after `key`.
     pub(super) fn count_up_to_key(&self, key: &[u8]) -> Checked<usize> {
-        self.search(key, ChangeId::default(), Ordering::is_le)
+        self.count_before(key, ChangeId::MIN)
     }
 
     /// The position of the child of this branch node in which a search for `(key, id)` continues.
     #[inline]
     pub(super) fn child_index_for(&self, key: &[u8], id: ChangeId) -> Checked<usize> {
-        Ok(self.search(key, id, Ordering::is_le)?.saturating_sub(1))
+        Ok(self.count_up_to(key, id)?.saturating_sub(1))
+    }
+
+    /// The number of the node's entries that do not sort after `(key, id)`.
+    #[inline]
+    pub(super) fn count_up_to(&self, key: &[u8], id: ChangeId) -> Checked<usize> {
+        self.search(key, id, Ordering::is_le)
     }
 
     /// Prefetches the cells at which a search for `key` probably ends, judging by the hints alone.
@@ -313,7 +322,14 @@ impl<'a> RunNode<'a> {
         let wanted = key_hint(key, self.prefix_bytes.into());
         let hint_in = |slot: &[u8; SLOT_BYTES]| u16::from_le_bytes([slot[2], slot[3]]);
         let first = self.slots.partition_point(|slot| hint_in(slot) < wanted);
-        first..first + self.slots[first..].iter().take_while(|slot| hint_in(slot) == wanted).count()
+        let rest = &self.slots[first..];
+        let count = match rest.get(FEW_ENTRIES) {
+            Some(slot) if hint_in(slot) == wanted => {
+                rest.partition_point(|it| hint_in(it) == wanted)
+            }
+            _ => rest.iter().take_while(|slot| hint_in(slot) == wanted).count(),
+        };
+        first..first + count
     }
 
     /// Searches `positions` for the first entry that is not `is_before`. Returns their end if there
@@ -346,9 +362,18 @@ impl<'a> RunNode<'a> {
         is_before: impl Fn(Ordering) -> bool,
     ) -> Checked<usize> {
         let prefix_bytes = usize::from(self.prefix_bytes);
-        let count = self.partition_point(self.positions_with_hint_of(key), |entry| {
-            Ok(is_before(entry.compare_with(key, id)))
-        })?;
+        let mut positions = self.positions_with_hint_of(key);
+        // Among the versions of one key, a search for the key or its end stops at either end.
+        if positions.len() > FEW_ENTRIES {
+            let Range { start, end } = positions;
+            if id == ChangeId::MAX && !is_before(self.head(start)?.compare_with(key, id)) {
+                positions = start..start;
+            } else if id == ChangeId::MIN && is_before(self.head(end - 1)?.compare_with(key, id)) {
+                positions = end..end;
+            }
+        }
+        let count =
+            self.partition_point(positions, |entry| Ok(is_before(entry.compare_with(key, id))))?;
         if prefix_bytes == 0 {
             return Ok(count);
         }

@@ -64,7 +64,8 @@ impl<'r> Descent<'r, '_> {
     #[inline]
     fn step_down(&mut self, residence: Residence) -> Checked<()> {
         let run = self.current_run().expect("invariant: a descent with levels left is in a run");
-        let offset = run.child_offset(self.node_offset, self.key, ChangeId::MAX)?;
+        let branch = run.node(self.node_offset)?;
+        let offset = branch.child_offset(branch.child_index_for(self.key, ChangeId::MAX)?)?;
         self.node_offset = offset;
         self.levels_left -= 1;
         match residence {

@@ -46,6 +46,15 @@ impl<'a> RunQueue<'a> {
         Ok(())
     }
 
+    /// Like `seek`, but moves only the cursors that are before `from`.
+    pub(crate) fn skip_to(&mut self, from: &[u8]) -> Checked<()> {
+        while let Some((_, cursor_index)) = self.sorted.pop_if(|(key, _)| *key < from) {
+            self.cursors[cursor_index].skip_to(from, ChangeId::MAX)?;
+            self.enqueue(cursor_index, Direction::Ascending);
+        }
+        Ok(())
+    }
+
     /// Moves all cursors to the last key before `end` (`None`: of all), and queues them in descending
     /// order.
     pub(crate) fn seek_before(&mut self, end: Option<&[u8]>) -> Checked<()> {

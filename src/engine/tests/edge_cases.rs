@@ -10,12 +10,12 @@ use super::{open_small, small_engine};
 use crate::run::filter::{FilterProbe, KeyHash};
 use crate::{AllowedJobs, ChangeId, CountProgress, Engine, EngineSizes, KeyCursor, Residence};
 
-fn key(number: u64) -> Vec<u8> {
+pub(super) fn key(number: u64) -> Vec<u8> {
     format!("/registry/pods/{number:08}").into()
 }
 
 /// Makes the next revision. Without a value it is a deletion.
-fn write(engine: &mut Engine, revision: &mut u64, key: &[u8], value: Option<&[u8]>) {
+pub(super) fn write(engine: &mut Engine, revision: &mut u64, key: &[u8], value: Option<&[u8]>) {
     *revision += 1;
     let id = ChangeId::first_of(Revision(*revision as i64));
     let (point, _) = engine.look_up_for_write(key).unwrap();

@@ -353,6 +353,7 @@ fn the_data_do_not_depend_on_the_sizes() {
         buffer_entries: 1,
         merge_at_once_bytes: 0,
         merge_step_bytes: 0,
+        merge_start_steps: 0,
         memory_segment_bytes: 1,
         file_segment_bytes: 1,
         compaction_changes: 1,

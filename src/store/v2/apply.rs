@@ -40,6 +40,8 @@ pub(crate) struct V2Progress {
     pending_contents: Option<Vec<u8>>,
     /// The last key of those contents that was removed. Otherwise empty.
     last_removed: Vec<u8>,
+    /// The key of the last expired node in the table of expirations. Only deleted ones precede it.
+    last_expired: Vec<u8>,
     outcome: Option<Box<Outcome>>,
     /// Number of `expire` events that the current expiry request has added.
     expire_events: u64,
@@ -101,7 +103,7 @@ impl V2Progress {
                 now: request.cutoff,
                 pending_contents: &mut self.pending_contents,
             };
-            let Some(path) = writer.expire_first(request.history)? else {
+            let Some(path) = writer.expire_first(&mut self.last_expired, request.history)? else {
                 return Poll::Ready(Ok(self.expire_events));
             };
             spend(work, work::DELETED_KEY_COST + path.as_str().len());
@@ -131,18 +133,18 @@ impl V2Progress {
             {
                 let record = NodeRecord::decode_or_panic(value);
                 spend(work, work::DELETED_KEY_COST + key.len() + value.len());
-                batch.push((key.to_vec(), record.expiring_key(key)));
+                batch.push((key.to_vec(), value.len(), record.expiring_key(key)));
             }
-            self.last_removed = batch.last().map(|(key, _)| key.clone()).unwrap_or_default();
+            self.last_removed = batch.last().map(|(key, ..)| key.clone()).unwrap_or_default();
             if batch.is_empty() {
                 self.pending_contents = None;
             }
             self.removed_nodes += batch.len() as u64;
-            for (key, expiring_key) in batch {
+            for (key, value_bytes, expiring_key) in batch {
                 if let Some(expiring_key) = expiring_key {
-                    engine.remove(&expiring_key)?;
+                    engine.remove_known(&expiring_key, 0);
                 }
-                engine.remove(&key)?;
+                engine.remove_known(&key, value_bytes);
             }
         }
         Poll::Ready(Ok(()))
@@ -230,7 +232,7 @@ impl NodeWriter<'_> {
             if request.refresh && !request.dir {
                 record.value = existing.value.clone();
             }
-            self.remove_expiration(path, existing)?;
+            self.remove_expiration(path, existing);
         } else {
             self.make_directories(path)?;
         }
@@ -292,7 +294,7 @@ impl NodeWriter<'_> {
     ) -> Checked<V2Event> {
         let index = self.next_index();
         let value = if request.refresh { &existing.value } else { &request.value };
-        self.remove_expiration(path, existing)?;
+        self.remove_expiration(path, existing);
         let record = NodeRecord {
             // Updating a directory leaves its stored `modifiedIndex` unchanged, although the event
             // reports a new one.
@@ -405,7 +407,7 @@ impl NodeWriter<'_> {
     ) -> Checked<V2Event> {
         let key = keys::node(path.as_str());
         *self.pending_contents = existing.dir.then(|| keys::contents_prefix(&key));
-        self.remove_expiration(path, existing)?;
+        self.remove_expiration(path, existing);
         let was_there = self.engine.remove(&key)?;
         assert!(was_there, "invariant: {path} was found");
         let node = EventNode {
@@ -424,23 +426,27 @@ impl NodeWriter<'_> {
         Ok(self.engine.cursor_in(&begin, prefix_end(&begin).into())?.try_next()?.is_none())
     }
 
-    fn remove_expiration(&mut self, path: &V2Path, existing: &NodeRecord) -> Checked<()> {
+    fn remove_expiration(&mut self, path: &V2Path, existing: &NodeRecord) {
         if let Some(expiration) = existing.expiration {
             let node_key = keys::node(path.as_str());
-            let was_there =
-                self.engine.remove(&keys::expiring(expiration, existing.created, &node_key))?;
-            assert!(was_there, "invariant: what expires is in both tables");
+            self.engine.remove_known(&keys::expiring(expiration, existing.created, &node_key), 0);
         }
-        Ok(())
     }
 
     /// Removes the node that expires first, and returns its path. `None` if no node has expired.
-    fn expire_first(&mut self, events_max: u64) -> Checked<Option<V2Path>> {
-        let expired = first_expiring(self.engine)?.filter(|node| node.expiration <= self.now);
+    fn expire_first(
+        &mut self,
+        last_expired: &mut Vec<u8>,
+        events_max: u64,
+    ) -> Checked<Option<V2Path>> {
+        let expired =
+            first_expiring(self.engine, last_expired)?.filter(|node| node.expiration <= self.now);
         let Some(expired) = expired else { return Ok(None) };
         let path = V2Path::from_normalized(expired.path);
         let existing = separate_damage(self.find(&path))?;
         let existing = existing.unwrap_or_else(|error| panic!("invariant: it is there: {error}"));
+        *last_expired =
+            keys::expiring(expired.expiration, existing.created, &keys::node(path.as_str()));
         let event = self.remove_node(EventAction::Expire, &path, &existing)?;
         let is_refresh = false;
         history::append_event(self.engine, self.v2_meta, &event, is_refresh, events_max)?;

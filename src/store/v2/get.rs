@@ -40,10 +40,14 @@ pub(super) fn find(
     Err(V2Error::new(V2ErrorCode::KeyNotFound, path.as_str(), v2_index).into())
 }
 
-/// The v2 node that expires first. `None` if no node has a TTL.
-pub(super) fn first_expiring(reader: &EngineReader) -> Checked<Option<keys::ExpiringNode>> {
-    let mut records =
-        reader.cursor_in(keys::EXPIRING_PREFIX, prefix_end(keys::EXPIRING_PREFIX).into())?;
+/// The v2 node that expires first, among those whose key in the table of expirations is at least
+/// `from`. `None` if no such node has a TTL.
+pub(super) fn first_expiring(
+    reader: &EngineReader,
+    from: &[u8],
+) -> Checked<Option<keys::ExpiringNode>> {
+    let from = from.max(keys::EXPIRING_PREFIX);
+    let mut records = reader.cursor_in(from, prefix_end(keys::EXPIRING_PREFIX).into())?;
     Ok(records.try_next()?.and_then(|(key, _)| keys::parse_expiring_key(key)))
 }
 
@@ -141,7 +145,7 @@ impl V2Listing {
             }
             // Skip the contents of a hidden directory, and without `recursive` of any subdirectory.
             if (is_hidden || !*recursive) && is_dir(value) {
-                cursor.seek(&keys::subtree_end(key))?;
+                cursor.skip_to(&keys::subtree_end(key))?;
             }
         }
         next_key.clone_from(end_key);
@@ -232,6 +236,6 @@ impl View {
     /// The earliest expiration of any v2 node, in nanoseconds of Unix time. `None` if no node has a
     /// TTL.
     pub fn v2_first_expiration(&self) -> Checked<Option<i64>> {
-        Ok(first_expiring(self.snapshot())?.map(|node| node.expiration))
+        Ok(first_expiring(self.snapshot(), &[])?.map(|node| node.expiration))
     }
 }

@@ -90,7 +90,7 @@ fn evict_old_events(engine: &mut Engine, v2_meta: &mut V2Meta, events_max: u64) 
         if let Some(record) = engine.get(&key)? {
             v2_meta.event_bytes =
                 v2_meta.event_bytes.saturating_sub((key.len() + record.len()) as u64);
-            engine.remove(&key)?;
+            engine.remove_known(&key, record.len());
         }
         v2_meta.first_event_index += 1;
         evicted += 1;

@@ -77,6 +77,7 @@ fn draw_engine(rng: &mut Rng) -> EngineSizes {
         buffer_entries: draw(rng, 1, most.buffer_entries),
         merge_at_once_bytes: draw(rng, 1, most.merge_at_once_bytes as usize) as u64,
         merge_step_bytes: draw(rng, 1, most.merge_step_bytes),
+        merge_start_steps: draw(rng, 1, most.merge_start_steps as usize) as u64,
         memory_segment_bytes: draw(rng, 1, most.memory_segment_bytes),
         file_segment_bytes: draw(rng, 1, most.file_segment_bytes as usize) as u64,
         compaction_changes: draw(rng, 1, most.compaction_changes),

@@ -1,0 +1,92 @@
+//! The merges that range reads pay for.
+
+use std::sync::atomic::Ordering::Relaxed;
+
+use futures_lite::future::block_on;
+use urd_base::ids::Revision;
+use urd_wal::disk::memory::MemoryDisk;
+
+use super::edge_cases::{key, write};
+use crate::{AllowedJobs, ChangeId, Engine, JobKind};
+
+const CHECKPOINT: AllowedJobs =
+    AllowedJobs { checkpoint: true, compact_until: None, merges: false };
+
+/// Repeats `list` with the jobs that it causes, and returns those.
+fn jobs_after_lists(
+    engine: &mut Engine,
+    disk: &MemoryDisk,
+    list: impl Fn(&Engine),
+) -> Vec<JobKind> {
+    let mut kinds = Vec::new();
+    for _ in 0..150 {
+        list(engine);
+        while let Some(job) =
+            engine.next_job(AllowedJobs { merges: true, ..AllowedJobs::default() })
+        {
+            kinds.push(job.kind());
+            engine.finish(block_on(job.run(disk))).unwrap();
+        }
+    }
+    kinds
+}
+
+#[test]
+fn lists_of_keys_that_change_often_come_to_read_each_key_once() {
+    let (mut engine, disk, mut revision) = (Engine::new(), MemoryDisk::new(512), 0);
+    for number in 0..60_000 {
+        write(&mut engine, &mut revision, &key(number % 1000), Some(b""));
+    }
+    engine.publish();
+    let list = |engine: &Engine| {
+        assert_eq!(engine.keys_from(&[], ChangeId::MAX).unwrap().count(), 1000);
+        assert_eq!(engine.keys_before(None, ChangeId::MAX).unwrap().count(), 1000);
+    };
+    let jobs = jobs_after_lists(&mut engine, &disk, list);
+    assert!(jobs.iter().all(|kind| *kind == JobKind::MergeInMemory) && jobs.len() <= 2, "{jobs:?}");
+    assert_eq!(engine.keys.runs.len(), 1);
+
+    // Changes in memory hide those in a file again and again, so they cause no merge of files.
+    block_on(engine.run_all_jobs(&disk, CHECKPOINT)).unwrap();
+    (0..1000).for_each(|number| write(&mut engine, &mut revision, &key(number), Some(b"")));
+    engine.publish();
+    jobs_after_lists(&mut engine, &disk, list);
+    assert_eq!(engine.keys.runs[0].wasted_steps.load(Relaxed), 0);
+}
+
+#[test]
+fn lists_among_compacted_deletions_come_to_read_only_live_keys() {
+    for is_in_files in [false, true] {
+        let (mut engine, disk, mut revision) = (Engine::new(), MemoryDisk::new(512), 0);
+        for number in 0..80_000 {
+            write(&mut engine, &mut revision, &key(number), Some(b""));
+            engine.insert(&key(number), b"").unwrap();
+        }
+        if is_in_files {
+            block_on(engine.run_all_jobs(&disk, CHECKPOINT)).unwrap();
+        }
+        for number in (0..10_000).filter(|number| number % 100 > 0) {
+            write(&mut engine, &mut revision, &key(number), None);
+            engine.remove(&key(number)).unwrap();
+        }
+        engine.publish();
+        let compact_until = Some(Revision(revision as i64));
+        block_on(
+            engine.run_all_jobs(&disk, AllowedJobs { compact_until, ..AllowedJobs::default() }),
+        )
+        .unwrap();
+        let end = key(10_000);
+        let steps = |engine: &Engine| {
+            let mut records = engine.cursor_in(&[], end.clone()).unwrap();
+            assert_eq!(records.by_ref().count(), 100);
+            let mut keys = engine.keys_from(&[], ChangeId::MAX).unwrap();
+            std::iter::from_fn(|| keys.try_next(Some(&end)).unwrap()).count()
+        };
+        assert!(steps(&engine) > 9000);
+        let jobs = jobs_after_lists(&mut engine, &disk, |engine| _ = steps(engine));
+        assert!(jobs.len() <= 8, "{jobs:?}");
+        assert_eq!(steps(&engine), 100);
+        assert_eq!(crate::run::total_entries(&engine.tables.runs), 70_100);
+        engine.publish().check().unwrap();
+    }
+}
