@@ -153,8 +153,8 @@ pub struct KnownLeader {
 /// Lets a shard's watchers subscribe to changes of the store, and delay the compaction of events
 /// that they need.
 pub trait WatchAccess: StateAccess {
-    /// Sets whether v3's [`deliver_events`](super::v3::watch::deliver_events) is called after each
-    /// change of the published state.
+    /// Sets whether v3's [`deliver_events`](super::v3::watch::deliver_events) is called now, and after
+    /// each change of the published state that may concern this shard's watchers.
     fn set_watching(&self, watching: bool);
     /// Sets whether v2's [`deliver_events`](super::v2::deliver_events) is called after each change
     /// of the published state.

@@ -17,6 +17,7 @@ mod watching;
 
 use std::cell::{LazyCell, RefCell};
 use std::rc::Rc;
+use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Instant;
 
@@ -40,7 +41,7 @@ use self::leader::LeaderWatch;
 use self::lease_requests::LeaseRequests;
 pub use self::publication::Publication;
 use self::waiter::WriteWaiter;
-pub use self::watching::WatcherProgress;
+pub use self::watching::{WatcherNotifier, WatcherProgress};
 use crate::node::ApiMeasurement;
 pub use crate::node::HostUpkeep;
 use crate::node::{StateAccess, Tasks};
@@ -72,6 +73,7 @@ pub struct Shard<H> {
 impl<H: ShardHost> Shard<H> {
     /// Call [`Shard::start`] next. `seed` determines the ids of new leases.
     pub fn new(host: H, state: ShardState, seed: u64) -> Rc<Self> {
+        state.watchers.borrow_mut().share_interest_in(Arc::clone(&host.watching().interest));
         Rc::new(Self {
             host,
             state,
@@ -116,6 +118,10 @@ impl<H: ShardHost> Shard<H> {
     async fn run_progress_notifications(self: Rc<Self>) {
         loop {
             self.sleep(self.state.limits.watch_progress_interval).await;
+            // The shard is not woken for changes that concern none of its watchers.
+            if v3::watch::deliver_events(&*self) {
+                self.events_signal.set();
+            }
             let mut next_stream = Some(0);
             while let Some(stream) = next_stream {
                 next_stream = self.state.watchers.borrow_mut().send_periodic_progress(stream);

@@ -170,6 +170,7 @@ impl LogExecutor {
             transport,
             has_passed_initial_check: Rc::default(),
             last_published: Cell::default(),
+            notifier: RefCell::default(),
             known_alarms: RefCell::default(),
             log_window: urd_base::io_scheduler::LogWindow::new(std::time::Instant::now()).into(),
             urgency: Cell::default(),

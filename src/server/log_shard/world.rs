@@ -4,12 +4,13 @@
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::{Relaxed, SeqCst};
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use crate::tasks::publish::lists_name_and_client_urls;
 use crate::tasks::root_password;
 use raft::eraftpb::Message;
+use urd_api::shard::WatcherNotifier;
 use urd_api::v2;
 use urd_base::history::{DirectoryId, LogId};
 use urd_base::ids::{MemberId, Revision};
@@ -56,6 +57,7 @@ pub struct ServerWorld {
     /// Whether the initial corruption check has passed, or is skipped.
     pub has_passed_initial_check: Rc<Cell<bool>>,
     pub last_published: Cell<LastPublished>,
+    pub notifier: RefCell<WatcherNotifier>,
     pub known_alarms: RefCell<Vec<AlarmMember>>,
     pub log_window: RefCell<LogWindow>,
     pub urgency: Cell<Option<io_scheduler::EngineUrgency>>,
@@ -67,10 +69,7 @@ pub struct ServerWorld {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LastPublished {
     leader: Option<MemberId>,
-    revision: Revision,
     compacted: Revision,
-    v2_index: u64,
-    auth: AuthSummary,
     /// Whether clients without credentials may use the v2 API although v3's authentication is
     /// enabled.
     is_v2_open: bool,
@@ -80,12 +79,6 @@ pub struct LastPublished {
     members_generation: u64,
     is_superseded: bool,
     sheds_clients: bool,
-}
-
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct AuthSummary {
-    is_enabled: bool,
-    revision: u64,
 }
 
 /// How much the store records of its history. Equal summaries mean equal records.
@@ -112,14 +105,8 @@ impl LastPublished {
             members_generation: view.members().generation(),
             is_superseded: published.serving.is_superseded(),
             leader: published.leader,
-            revision: view.revision(),
             compacted: view.compacted(),
-            v2_index: view.v2_index(),
             is_v2_open: v2::is_open_to_guests(&shared.limits, view),
-            auth: AuthSummary {
-                is_enabled: view.auth().is_enabled(),
-                revision: view.auth().revision(),
-            },
         }
     }
 }
@@ -224,13 +211,9 @@ impl World for ServerWorld {
         if current.sheds_clients != previous.sheds_clients {
             post_to_all(&self.ports, || ToShard::Shed(current.sheds_clients));
         }
-        // Watchers are woken for a change of users or roles as well, since their user may have lost
-        // a permission.
-        let has_v3_changes = (current.revision, current.auth) != (previous.revision, previous.auth);
-        let has_v2_changes = (current.v2_index, current.auth) != (previous.v2_index, previous.auth);
-        if has_v3_changes || has_v2_changes {
-            self.notify_watchers(has_v3_changes, has_v2_changes);
-        }
+        let published = shared.publication.load();
+        let wake = |shard: usize| self.ports[shard].post(ToShard::Published);
+        self.notifier.borrow_mut().notify(&published.view, shared.shards.watching.iter(), wake);
     }
 
     fn update_tokens(&self, changes: Vec<TokenChange>) {
@@ -358,17 +341,6 @@ impl World for ServerWorld {
 }
 
 impl ServerWorld {
-    /// Wakes each shard that has affected watchers, unless its last notification is still pending.
-    fn notify_watchers(&self, has_v3_changes: bool, has_v2_changes: bool) {
-        for (shard_watchers, port) in self.shared.shards.watching.iter().zip(self.ports.iter()) {
-            let is_wanted = (has_v3_changes && shard_watchers.has_watchers.load(SeqCst))
-                || (has_v2_changes && shard_watchers.has_v2_watchers.load(SeqCst));
-            if is_wanted && !shard_watchers.is_notified.swap(true, SeqCst) {
-                port.post(ToShard::Published);
-            }
-        }
-    }
-
     #[cold]
     fn warn_of_slow_apply(&self, applied: &PassResults, took: Duration) {
         let request_count = applied.outcomes().map(Vec::len).sum();

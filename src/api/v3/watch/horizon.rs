@@ -5,16 +5,16 @@ use urd_store::View;
 use urd_store::migration::Phase;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Horizon {
+pub(crate) struct Horizon {
     /// A lagging watcher that needs an earlier revision is cancelled, with this one as the reason.
-    pub(super) compacted: Revision,
+    pub(crate) compacted: Revision,
     /// Responses that are already queued can be loaded from this revision on, because a compaction
     /// removes changes only some time after it is accepted.
-    pub(super) kept: Revision,
+    pub(crate) kept: Revision,
 }
 
 impl Horizon {
-    pub(super) fn of(view: &View) -> Self {
+    pub(crate) fn of(view: &View) -> Self {
         // A standby that copies its source again has dropped its history, but keeps its revision.
         let lacks_history = view.migration_record().is_some_and(|migration| {
             migration.phase() == Phase::Copying && view.revision().0 > migration.revision.max(1)

@@ -10,6 +10,7 @@
 //! `large` sends a larger revision in parts.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::task::Waker;
 
 use bytes::Bytes;
@@ -26,6 +27,7 @@ use super::deliver::STEP_DELIVERIES;
 use super::ending::AuthStamp;
 use super::events::Outgoing;
 use super::groups::{WatcherGroups, WatcherId};
+use super::interest::{Interest, InterestCounts};
 use super::large::LargeRevision;
 use super::lost::GapState;
 use super::outbox::{NO_WATCH_ID, Next};
@@ -72,6 +74,7 @@ pub struct WatchHub {
     pub(super) next_revision: Revision,
     pub(super) streams: Slab<HubStream>,
     pub(super) groups: WatcherGroups,
+    interest: InterestCounts,
     pub(super) watcher_count: usize,
     /// The ids that all streams together keep reserved.
     pub(super) reserved_id_count: usize,
@@ -110,6 +113,7 @@ impl WatchHub {
             next_revision: Revision(0),
             streams: Slab::new(),
             groups: WatcherGroups::default(),
+            interest: InterestCounts::default(),
             watcher_count: 0,
             reserved_id_count: 0,
             scan: None,
@@ -137,6 +141,12 @@ impl WatchHub {
         assert!(self.streams.is_empty(), "invariant: everything is granted by one pool");
         self.shared_state = account.grant(Kind::Lasting);
         self.account = account;
+    }
+
+    /// Keeps `interest` up to date. Call it before the first stream opens.
+    pub fn share_interest_in(&mut self, interest: Arc<Interest>) {
+        assert!(self.streams.is_empty(), "invariant: the interest includes all watchers");
+        self.interest.shared = interest;
     }
 
     /// The limits for encoding events that streams share.
@@ -332,6 +342,7 @@ impl WatchHub {
             urd_gaps: view.gaps().encode_if_any().into(),
             ..self.empty_response(view.revision())
         };
+        self.interest.add(&selection.range);
         let group_id = self.groups.add_watcher(selection);
         let hub_stream = &mut self.streams[stream];
         let watcher = Watcher {
@@ -469,7 +480,9 @@ impl WatchHub {
     pub(super) fn forget(&mut self, watcher_id: WatcherId) {
         self.unclassify_watcher(watcher_id);
         if let Some(watcher) = self.streams[watcher_id.stream].watchers.remove(&watcher_id.id) {
-            let group_bytes = WatcherGroups::group_bytes(self.groups.selection(watcher.group));
+            let selection = self.groups.selection(watcher.group);
+            self.interest.remove(&selection.range);
+            let group_bytes = WatcherGroups::group_bytes(selection);
             let grant = &mut self.streams[watcher_id.stream].grant;
             grant.shrink_to(grant.bytes() - WATCHER_BYTES - group_bytes);
             self.groups.remove_watcher(watcher.group);

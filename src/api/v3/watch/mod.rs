@@ -12,6 +12,7 @@ mod events;
 mod groups;
 mod horizon;
 pub mod hub;
+mod interest;
 mod large;
 mod lost;
 mod outbox;
@@ -49,8 +50,10 @@ use urd_store::command::CommandKind;
 use urd_store::history::Identify;
 
 pub use self::events::{Outgoing, UnsentEvents};
+pub(crate) use self::horizon::Horizon;
 use self::hub::WatchOutput;
 pub use self::hub::{WatchCounts, WatchHub, WatchOwner, check_create, watched_keys};
+pub use self::interest::{Interest, KeyPrefixes};
 use self::large::LargeRevision;
 pub use self::outbox::NO_WATCH_ID;
 pub use self::range::{EventOptions, WatchedRange};
@@ -309,7 +312,10 @@ fn handle_request<N: Tasks + WatchAccess>(
     }
     // Deliver pending events before handling the request. Some may stay pending, but a new watcher
     // without a start revision does not get them: it begins after the published revision.
-    deliver_events(&**node);
+    if deliver_events(&**node) {
+        // No notification may come for the rest, if it concerns no watcher.
+        node.set_watching(true);
+    }
     let published = node.published();
     let mut hub = node.state().watchers.borrow_mut();
     match request.request_union {

@@ -2,6 +2,7 @@
 
 mod catch_up;
 mod lost;
+mod waking;
 
 use std::task::{Context, Waker};
 

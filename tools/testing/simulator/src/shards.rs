@@ -17,7 +17,7 @@ use urd_api::migration::Migration;
 use urd_api::node::{LogAccess, StateAccess, Tasks};
 use urd_api::quota;
 use urd_api::scrubs::Scrubs;
-use urd_api::shard::{Publication, ShardHost};
+use urd_api::shard::{Publication, ShardHost, WatcherNotifier};
 use urd_api::v3::watch::WatchHub;
 use urd_base::error::{Rejected, Unavailable};
 use urd_base::ids::{Index, MemberId, Revision};
@@ -105,6 +105,7 @@ pub(super) struct Shards {
     pub(super) scrubs: Arc<Scrubs>,
     pub(super) defragmentations: Arc<DefragmentationRequests>,
     restarter: Rc<SimulatedRestarter>,
+    notifier: WatcherNotifier,
     /// `None` if memory has no limit.
     contention: Option<Contention>,
 }
@@ -194,6 +195,7 @@ impl Shards {
             scrubs,
             defragmentations,
             restarter: Rc::clone(restarter),
+            notifier: WatcherNotifier::default(),
             contention,
         }
     }
@@ -405,10 +407,11 @@ impl Shards {
         for (shard, response) in responses {
             self.shards[shard].responses.push_back(response);
         }
+        let published = self.first().published();
+        let watching = self.shards.iter().map(|linked| linked.shard.host().watching());
+        self.notifier
+            .notify(&published.view, watching, |number| self.shards[number].shard.wake_watchers());
         for LinkedShard { shard, responses, .. } in &mut self.shards {
-            if shard.host().watching().has_watchers.load(SeqCst) {
-                shard.wake_watchers();
-            }
             let arrived = arrivals(rng, responses.len());
             responses.drain(..arrived).for_each(|response| shard.receive(response));
         }
