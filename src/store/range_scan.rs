@@ -102,6 +102,17 @@ impl RangeScan {
         encode_next(&self.view, self.revision, &mut self.scan, budget_bytes, out)
     }
 
+    /// Appends the `bytes` bytes that a step of this scan has once appended. A budget would not give
+    /// the same key-values after a [move](Self::move_to), because views differ in what they skip.
+    pub fn repeat_step(&self, bytes: usize, out: &mut BytesMut) -> Checked<()> {
+        let mut sink = BoundedSink { end: out.len() + bytes, out };
+        if bytes > 0 {
+            self.scan.clone().step(self.view.snapshot(), &mut { usize::MAX }, &mut sink)?;
+        }
+        assert_eq!(sink.out.len(), sink.end, "invariant: a scan reads the same in each view");
+        Ok(())
+    }
+
     /// Finds out whether another key-value follows, without consuming it or reading its value.
     /// `None` if `budget_bytes` run out first: call it again.
     pub fn peek(&mut self, mut budget_bytes: usize) -> Checked<Option<RangeNext>> {
@@ -188,6 +199,19 @@ impl RangeSink for LengthSink {
         let bytes = KeyValueFields::of(live, shape).field_len();
         self.bytes += bytes as u64;
         Ok(bytes.min(MEASURING_COST_BYTES_MAX))
+    }
+}
+
+/// Ends a step once `out` has the length `end`.
+struct BoundedSink<'a> {
+    out: &'a mut BytesMut,
+    end: usize,
+}
+
+impl RangeSink for BoundedSink<'_> {
+    fn push(&mut self, live: &LiveKeyValue<'_>, shape: KeyValueShape) -> Checked<usize> {
+        self.out.push(live, shape)?;
+        Ok(if self.out.len() < self.end { 0 } else { usize::MAX })
     }
 }
 

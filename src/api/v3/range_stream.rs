@@ -94,11 +94,13 @@ async fn send<N: Tasks>(
             (free_bytes / 2).clamp(SCARCE_BYTES_MIN, limits::RANGE_SLICE_BYTES)
         };
         let start = scan.clone();
-        let message;
-        (scan, message) =
+        let (message, key_bytes);
+        (scan, (message, key_bytes)) =
             run_read_step(node, scan, move |scan| next_message(scan, bytes, header)).await?;
         let encode = move |start: &RangeScan, next| {
-            Ok(finish_message(encode_keys(&mut start.clone(), bytes)?.0, next, header))
+            let mut keys = begin_message(key_bytes);
+            start.repeat_step(key_bytes, &mut keys)?;
+            Ok(finish_message(keys, next, header))
         };
         let (message, next) = match message {
             NextMessage::Complete(message, next) => (message, next),
@@ -139,32 +141,31 @@ enum NextMessage {
     Undecided,
 }
 
+/// Also returns the size of the message's key-values, which is about `bytes`.
 fn next_message(
     scan: &mut RangeScan,
     bytes: usize,
     header: ResponseHeader,
-) -> Checked<NextMessage> {
-    let (keys, step) = encode_keys(scan, bytes)?;
+) -> Checked<(NextMessage, usize)> {
+    let mut keys = begin_message(bytes);
+    let step = scan.step(bytes, &mut keys)?;
+    let key_bytes = keys.len() - Encoded::FIELD_HEAD_BYTES;
     let next = match step {
         RangeStep::Done(tail) => RangeNext::End(tail),
-        RangeStep::More if keys.len() == Encoded::FIELD_HEAD_BYTES => {
-            return Ok(NextMessage::NoKeys);
-        }
+        RangeStep::More if key_bytes == 0 => return Ok((NextMessage::NoKeys, 0)),
         RangeStep::More => match scan.peek(limits::RANGE_SLICE_BYTES)? {
             Some(next) => next,
-            None => return Ok(NextMessage::Undecided),
+            None => return Ok((NextMessage::Undecided, key_bytes)),
         },
     };
-    Ok(NextMessage::Complete(finish_message(keys, next, header), next))
+    Ok((NextMessage::Complete(finish_message(keys, next, header), next), key_bytes))
 }
 
-/// Begins a message with about `bytes` of key-values.
-fn encode_keys(scan: &mut RangeScan, bytes: usize) -> Checked<(BytesMut, RangeStep)> {
-    // The margin is for the key-value that crosses the limit.
-    let mut keys = BytesMut::with_capacity(bytes + bytes / 4);
+fn begin_message(key_bytes: usize) -> BytesMut {
+    // The margin is for the key-value that crosses a budget, and for the last message's fields.
+    let mut keys = BytesMut::with_capacity(key_bytes + key_bytes / 4);
     keys.put_bytes(0, Encoded::FIELD_HEAD_BYTES);
-    let step = scan.step(bytes, &mut keys)?;
-    Ok((keys, step))
+    keys
 }
 
 fn finish_message(mut keys: BytesMut, next: RangeNext, header: ResponseHeader) -> Encoded {

@@ -51,6 +51,23 @@ fn slices_of_any_size_give_the_same_range() {
     feed.finish();
 }
 
+#[test]
+fn a_step_can_be_repeated_in_a_view_with_more_keys_to_skip() {
+    let mut feed = feed();
+    let mut scan = RangeScan::new(feed.view(), &range("key", "\0")).unwrap().unwrap();
+    (0..KEYS).for_each(|key| _ = ok(feed.apply(&Command::Put(put(&format!("key{key:04}+"), "")))));
+    loop {
+        let (mut start, mut first, mut again) = (scan.clone(), BytesMut::new(), BytesMut::new());
+        let step = scan.step(500, &mut first).unwrap();
+        assert!(start.move_to(&feed.view()));
+        start.repeat_step(first.len(), &mut again).unwrap();
+        assert_eq!(first, again);
+        if step != RangeStep::More {
+            break;
+        }
+    }
+}
+
 /// The slices before the measurement end in each stage of a scan: its walk, its sort and its
 /// output.
 #[test]
