@@ -56,8 +56,8 @@ impl<W: World> Member<W> {
         }
         let pass_begun_at = self.world.now();
         // Ticks cause several passes in this time, unless the process is paused.
-        let lease_time =
-            self.settings.election_timeout / 2 * u32::from(self.health.can_renew_leases);
+        let can_renew_leases = self.health.can_renew_leases && !self.driver.awaits_memory();
+        let lease_time = self.settings.election_timeout / 2 * u32::from(can_renew_leases);
         self.leases.lessor.run_clock_for(pass_begun_at, lease_time);
         if self.world.supersession().is_some() {
             self.driver.halt();

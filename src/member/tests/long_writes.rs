@@ -1,6 +1,6 @@
 //! The memory of writes that change any number of keys.
 
-use urd_base::ids::{Index, Term};
+use urd_base::ids::{Index, LeaseId, Term};
 use urd_engine::Engine;
 use urd_proto::etcdserverpb::{DeleteRangeRequest, LeaseRevokeRequest};
 use urd_store::command::Batch;
@@ -91,6 +91,23 @@ fn a_deletion_waits_for_the_disk_instead_of_filling_the_memory() {
         assert_eq!(store.applied(), node.member.driver.applied());
         assert_eq!((store.engine().live_keys(), store.check()), (0, Vec::new()));
     }
+}
+
+#[test]
+fn the_time_of_leases_stands_still_while_a_deletion_waits_for_the_disk() {
+    let mut node = filled(put_leased);
+    node.world().holds_jobs.set(true);
+    node.propose(&delete_all());
+    for _ in 0..1200 {
+        node.member.tick();
+        node.advance(Duration::from_millis(100));
+    }
+    assert!(node.member.driver.store().is_applying());
+    node.world().holds_jobs.set(false);
+    node.work();
+    node.member.tick();
+    node.advance(Duration::from_millis(100));
+    assert!(node.member.driver.published().lease(LeaseId(7)).unwrap().is_some());
 }
 
 #[test]

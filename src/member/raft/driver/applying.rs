@@ -212,6 +212,11 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         has_entries
     }
 
+    /// Whether a long entry, and with it every later request, waits until the disk has taken changes.
+    pub(crate) fn awaits_memory(&self) -> bool {
+        self.apply_queue.awaits_memory
+    }
+
     /// Whether the next committed entry can be applied as soon as there is a work budget for it.
     pub(crate) fn has_entry_to_apply(&self) -> bool {
         let Some(Entry { index, .. }) = self.apply_queue.entries.front() else { return false };
