@@ -139,7 +139,7 @@ impl Pool {
         others.map(|others| (Kept(self, kept), bytes_max - others)).map_err(|_| NoRetry::Crowded)
     }
 
-    /// The last bytes of the pool, which are kept for bytes that exist already.
+    /// The last bytes of the pool, which are kept for bytes that exist already, and for a few requests.
     #[inline]
     fn cushion(&self) -> usize {
         self.capacity / 32
@@ -151,7 +151,9 @@ impl Pool {
         // The rooms overlap, because they shrink as connections come. So the rule holds for the
         // whole pool as well.
         let left_in_pool = match (claim, kind) {
-            (Claim::Existing, _) => left.min(self.cushion()),
+            (Claim::Existing, _) => left.clamp(self.cushion() / 4, self.cushion()),
+            // Bytes that have arrived can fill the pool, and only their requests free them.
+            (_, Kind::Requests) if self.used(kind) + bytes <= self.cushion() / 4 => 0,
             (_, Kind::Connections | Kind::Lasting) => self.cushion() + left.min(self.capacity / 8),
             (_, _) => self.cushion() + left.min(self.cushion() / 2),
         };
@@ -240,6 +242,13 @@ impl Pool {
     /// The number of grants of `kind` that wait. A connection may have more calls behind its first.
     pub fn waiting(&self, kind: Kind) -> usize {
         if self.waiter_count.load(Relaxed) == 0 { 0 } else { self.waiters().of(kind).count() }
+    }
+
+    /// Whether connections wait to receive, although no request is being received or served. If that
+    /// lasts, they wait for each other's buffers.
+    pub fn is_jammed(&self) -> bool {
+        self.used(Kind::Requests) == 0
+            && self.waiting(Kind::Requests) + self.waiting(Kind::Buffers) > 0
     }
 
     /// Lets the waiters age. All shards call this periodically, and one call in each `interval`

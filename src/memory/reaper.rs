@@ -24,7 +24,9 @@ pub struct Stall<T> {
 
 /// The bytes of each kind that should be freed.
 pub fn shortage(pool: &Pool) -> Amounts {
+    let is_jammed = pool.is_jammed();
     let waiters = pool.waiters();
+    let overdue = |kind| waiters.overdue(kind).map(|ticket| ticket.bytes);
     Amounts::from_fn(|kind| {
         let excess = match kind {
             // Clients get smaller parts, or are refused, before anybody waits for these two.
@@ -34,7 +36,9 @@ pub fn shortage(pool: &Pool) -> Amounts {
             Kind::Requests | Kind::Work => pool.used(kind).saturating_sub(pool.room(kind) / 8 * 7),
             Kind::Lasting => 0,
         };
-        excess + waiters.overdue(kind).map(|ticket| ticket.bytes).sum::<usize>()
+        // In a jam, one request has to get its memory from buffers.
+        let for_jam = overdue(Kind::Requests).next().filter(|_| is_jammed && kind == Kind::Buffers);
+        excess + overdue(kind).sum::<usize>() + for_jam.unwrap_or(0)
     })
 }
 

@@ -70,6 +70,24 @@ fn calls_that_keep_memory_while_they_wait_do_not_wait_for_each_other() {
 }
 
 #[test]
+fn bytes_that_have_arrived_cannot_keep_their_own_requests_waiting() {
+    let pool = pool();
+    let cover = || Some(Account::new(&pool, 0).cover(Kind::Buffers, 4 * KIB));
+    let arrived: Vec<_> = std::iter::from_fn(cover).take_while(|it| it.bytes() > 0).collect();
+    let account = Account::new(&pool, 0);
+    assert!(account.try_take(Kind::Requests, 128 * KIB).is_some());
+
+    let mut large = Task::new(&account, Kind::Requests, 3 * MIB);
+    assert!(!large.is_granted() && pool.is_jammed());
+    let start = Instant::now();
+    (0..STALL_TICKS).for_each(|tick| pool.tick(start + tick * TICK, TICK));
+    let stall =
+        |holder: Grant| Stall { held: holder.account().held(), holder, idle_ticks: STALL_TICKS };
+    drop(choose(&pool, arrived.into_iter().map(stall).collect()));
+    assert!(large.is_granted());
+}
+
+#[test]
 fn a_crowd_never_blocks_a_client_that_needs_less() {
     for kind in Kind::ALL {
         let pool = pool();

@@ -35,13 +35,15 @@ impl Progress {
     }
 
     /// `awaits_input` says that a part of a message takes memory, and that the server is reading.
-    pub(super) fn tick(&self, delivery: Delivery, awaits_input: bool) {
+    /// `is_in_jam` says that the connection holds memory in a [jammed](urd_memory::Pool::is_jammed) pool.
+    pub(super) fn tick(&self, delivery: Delivery, awaits_input: bool, is_in_jam: bool) {
         let count =
             |ticks: &Cell<u32>, is_idle| ticks.set(if is_idle { ticks.get() + 1 } else { 0 });
         let awaits_delivery = delivery.is_blocked || delivery.delivered < delivery.written;
         let has_delivered = self.delivered.replace(delivery.delivered) != delivery.delivered;
         count(&self.ticks_without_delivery, awaits_delivery && !has_delivered);
-        let is_silent = awaits_input && self.received_bytes.get() < PROGRESS_BYTES;
+        let is_silent = (awaits_input || is_in_jam && !has_delivered)
+            && self.received_bytes.get() < PROGRESS_BYTES;
         count(&self.ticks_without_input, is_silent);
         if !is_silent {
             self.received_bytes.set(0);
@@ -61,10 +63,20 @@ mod tests {
     fn a_full_socket_is_no_stall_while_the_client_receives() {
         let progress = Progress::default();
         let idle_ticks = [1, 2, 3, 3, 3, 4].map(|delivered| {
-            progress.tick(Delivery { written: 1 << 20, delivered, is_blocked: true }, false);
+            progress.tick(Delivery { written: 1 << 20, delivered, is_blocked: true }, false, true);
             progress.idle_ticks()
         });
         assert_eq!(idle_ticks, [0, 0, 0, 1, 2, 0]);
+    }
+
+    #[test]
+    fn a_connection_that_waits_for_memory_stalls_only_in_a_jam() {
+        let progress = Progress::default();
+        let idle_ticks = [false, true, true, false].map(|is_in_jam| {
+            progress.tick(Delivery::default(), false, is_in_jam);
+            progress.idle_ticks()
+        });
+        assert_eq!(idle_ticks, [0, 1, 2, 0]);
     }
 
     #[test]
@@ -72,7 +84,7 @@ mod tests {
         let progress = Progress::default();
         let idle_ticks = [(); 5].map(|()| {
             progress.record_received(PROGRESS_BYTES / 4);
-            progress.tick(Delivery::default(), true);
+            progress.tick(Delivery::default(), true, false);
             progress.idle_ticks()
         });
         assert_eq!(idle_ticks, [1, 2, 3, 0, 1]);

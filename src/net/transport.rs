@@ -136,7 +136,8 @@ impl ClientTransport {
         let written = self.written_bytes.get();
         let delivered = written.saturating_sub(undelivered as u64);
         let delivery = Delivery { written, delivered, is_blocked: self.control.is_blocked() };
-        progress.tick(delivery, awaits_frame || account.has_incomplete_message());
+        let is_in_jam = account.holds_memory_for_calls() && account.pool().is_jammed();
+        progress.tick(delivery, awaits_frame || account.has_incomplete_message(), is_in_jam);
         let idle_ticks = progress.idle_ticks();
         if idle_ticks < STALL_TICKS {
             return Some(delivery);
