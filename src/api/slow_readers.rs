@@ -1,10 +1,13 @@
 //! What the slow responses of a shard share.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
 use std::io;
+use std::rc::{Rc, Weak};
 use std::sync::Arc;
 
 use tokio::sync::{Mutex, Notify};
+use urd_memory::{Account, Grant, Kind};
 
 /// Temporary files, for responses that cannot be produced again, and whose memory others need.
 pub trait SpillSpace: Send + Sync {
@@ -27,10 +30,23 @@ pub struct SlowReaders {
     /// The newest checkpoint whose view any response has taken.
     pub(crate) checkpoint: Cell<u64>,
     pub(crate) checkpoint_changed: Notify,
+    /// The grants for the changes that old views keep in memory, by the last checkpoint of those views.
+    pins: RefCell<BTreeMap<u64, Weak<RefCell<Grant>>>>,
 }
 
 impl SlowReaders {
     pub fn new(spill_space: Arc<dyn SpillSpace>) -> Self {
         Self { spill_space: Some(spill_space), ..Self::default() }
+    }
+
+    /// The grant that all views of `checkpoint` share, as they share their changes. A new one is empty.
+    pub(crate) fn pin_of(&self, checkpoint: u64, shard: &Account) -> Rc<RefCell<Grant>> {
+        let mut pins = self.pins.borrow_mut();
+        pins.retain(|_, pin| pin.strong_count() > 0);
+        pins.get(&checkpoint).and_then(Weak::upgrade).unwrap_or_else(|| {
+            let pin = Rc::new(RefCell::new(shard.grant(Kind::Work)));
+            pins.insert(checkpoint, Rc::downgrade(&pin));
+            pin
+        })
     }
 }

@@ -2,8 +2,11 @@
 //!
 //! A view keeps the changes that were in memory when it was published, even after a checkpoint has
 //! written them. So a response moves to newer views while it waits. One that cannot, because a
-//! compaction has removed what it reads, needs a grant for those changes.
+//! compaction has removed what it reads, needs a grant for those changes, which it shares with
+//! the other such responses of its shard.
 
+use std::cell::RefCell;
+use std::rc::Rc;
 use std::time::Duration;
 
 use futures_lite::future::or;
@@ -75,6 +78,9 @@ pub(super) struct HeldView {
     checkpoint: u64,
     change_bytes: usize,
     /// For those changes, once a checkpoint would have freed them.
+    shared_pin: Option<Rc<RefCell<Grant>>>,
+    /// The same, if the response has got it in advance. Beside a shared one it has a single byte, so
+    /// that the reaper knows this response for a holder.
     pin: Grant,
     has_moved: bool,
     stalled_for: Duration,
@@ -98,7 +104,14 @@ impl HeldView {
         announce(node, published.sizes.checkpoint);
         let change_bytes = if pin.bytes() > 0 { pin.bytes() } else { change_bytes(&published) };
         let checkpoint = published.sizes.checkpoint;
-        Self { checkpoint, change_bytes, pin, has_moved: true, stalled_for: Duration::ZERO }
+        Self {
+            checkpoint,
+            change_bytes,
+            shared_pin: None,
+            pin,
+            has_moved: true,
+            stalled_for: Duration::ZERO,
+        }
     }
 
     pub(super) fn account(&self) -> &Account {
@@ -106,7 +119,7 @@ impl HeldView {
     }
 
     pub(super) fn pinned_bytes(&self) -> usize {
-        self.pin.bytes()
+        self.shared_pin.as_ref().map_or(self.pin.bytes(), |pin| pin.borrow().bytes())
     }
 
     /// Moves `reader` to the newest view, or else gets the grant for its own.
@@ -121,10 +134,21 @@ impl HeldView {
         if self.has_moved {
             (self.checkpoint, self.change_bytes) =
                 (published.sizes.checkpoint, change_bytes(&published));
+            self.shared_pin = None;
             self.pin.shrink_to(0);
-        } else if self.checkpoint != published.sizes.checkpoint {
-            RarePath::ViewPinned.mark_test_coverage_if(self.pin.bytes() == 0);
-            return self.pin.try_resize(self.change_bytes).then_some(()).ok_or(ViewLost);
+        } else if self.checkpoint != published.sizes.checkpoint
+            && self.pinned_bytes() < self.change_bytes
+        {
+            RarePath::ViewPinned.mark_test_coverage();
+            let state = node.state();
+            let shared = state.slow_readers.pin_of(self.checkpoint, &state.account);
+            let bytes = self.change_bytes.max(shared.borrow().bytes());
+            if !(self.pin.try_resize(1) && shared.borrow_mut().try_resize(bytes)) {
+                self.pin.shrink_to(0);
+                self.account().pool().count_refusal();
+                return Err(ViewLost);
+            }
+            self.shared_pin = Some(shared);
         }
         Ok(())
     }

@@ -63,7 +63,11 @@ impl Unsent {
                 "urd: the request was applied (revision {revision}), but its response is larger \
                  than {max} bytes; read the keys in pages"
             ),
-            (Self::NoMemory | Self::Crowded, ResponseOrigin::Write) => format!(
+            (Self::Crowded, ResponseOrigin::Write) => format!(
+                "urd: the request was applied (revision {revision}), but other calls have the memory \
+                 for its response; read the keys again"
+            ),
+            (Self::NoMemory, ResponseOrigin::Write) => format!(
                 "urd: the request was applied (revision {revision}), but its response needs more \
                  memory than --memory-limit allows; read the keys in pages"
             ),
