@@ -45,7 +45,9 @@ assert read["responses"][0]["response_txn"]["responses"][0]["response_range"]["c
 assert index() == before
 
 # The values of this sort do not fit. With a limit they do.
-by_value = {**under(b"big"), "keys_only": True, "sort_target": "VALUE", "sort_order": "ASCEND"}
+for n in range(30):
+    call("kv/txn", {"success": [put(b"sorted/%02d" % n, os.urandom(1_000_000))]})
+by_value = {**under(b"sorted"), "keys_only": True, "sort_target": "VALUE", "sort_order": "ASCEND"}
 error = call("kv/range", by_value)
 assert error["code"] == 8 and "--memory-limit" in error["message"], error
 assert len(call("kv/range", {**by_value, "limit": 2})["kvs"]) == 2

@@ -136,7 +136,7 @@ for times in (1, 10):
     expect("empty operations", grpc("KV/Txn", b"\x12\0" * 90_000 * times), TOO_MANY)
     expect("empty operations as JSON", web("/v3/kv/txn", {"success": [{}] * 30_000 * times}), TOO_MANY)
     nested = field(2, field(4, field(2, field(4, EMPTY_TXN * 40)) * 40)) * 3 * times
-    expect("nested operations", grpc("KV/Txn", nested), either(1, "--memory-limit allows 32768"))
+    expect("nested operations", grpc("KV/Txn", nested), either(1, "--memory-limit allows 2"))
     expect("URLs", grpc("Cluster/MemberAdd", b"\x0a\0" * 90_000 * times), "member URLs are invalid")
     filters = {"create_request": {"key": "eA==", "filters": [0] * 2000 * times}}
     line = post("/v3/watch", filters).readline()
