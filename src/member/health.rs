@@ -81,10 +81,14 @@ impl Health {
         self.refuses_growth =
             reached_without_reserve > 0 && reached_voters - reached_without_reserve <= voters / 2;
         let has_leases_max = leases::are_at_limit(settings, driver);
-        self.refuses_leases = reached().any(|id| match survey.reached.get(&id) {
+        let full_voter = reached().find(|id| match survey.reached.get(id) {
             Some(peer) => peer.condition.is_some_and(|it| it.has_leases_max),
             None => has_leases_max,
         });
+        if let Some(member) = full_voter.filter(|_| !self.refuses_leases) {
+            tracing::warn!(%member, "refusing new leases, which would exceed a voter's --memory-limit");
+        }
+        self.refuses_leases = full_voter.is_some();
         let Condition { is_stopping, .. } = self.condition;
         let is_starting = !self.serving.may_serve();
         let is_closed = |id: &MemberId| match survey.reached.get(id) {

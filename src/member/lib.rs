@@ -469,7 +469,7 @@ impl<W: World> Member<W> {
         // saves the leases' TTLs.
         let has_saved_leases = !driver.node().leads()
             || upkeep.space.log_write_waits_for_space()
-            || stopping.poll_save_leases(driver, leases);
+            || stopping.poll_save_leases(world.now(), driver, leases);
         let is_complete = has_saved_leases
             && stopping.poll_transfer_leadership(world, settings, driver)
             && stopping.poll_last_checkpoint(world, driver, upkeep)

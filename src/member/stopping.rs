@@ -14,6 +14,8 @@ use crate::upkeep::MemberUpkeep;
 use crate::waiters::MemberDriver;
 use crate::world::World;
 
+/// How long a shutdown waits until the leases' TTLs are saved. The others last longer than they would.
+const SAVE_LEASES_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a shutdown waits for its checkpoint.
 const LAST_CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(12);
 /// How long a leader that shuts down waits until another member leads. Two election timeouts if
@@ -35,6 +37,7 @@ pub(super) struct Stopping {
     /// Number of shards that have responded to all their calls and closed their connections.
     pub(super) drained_shards: usize,
     has_begun_saving_leases: bool,
+    leases_deadline: Option<Instant>,
     /// `None` until the transfer begins.
     transfer_deadline: Option<Instant>,
     checkpoint_deadline: Option<Instant>,
@@ -54,9 +57,13 @@ impl Stopping {
     /// on the raft leader, until it returns true.
     pub(super) fn poll_save_leases(
         &mut self,
+        now: Instant,
         driver: &MemberDriver<impl Disk>,
         leases: &mut LeaseService,
     ) -> bool {
+        if now >= *self.leases_deadline.get_or_insert(now + SAVE_LEASES_TIMEOUT) {
+            return true;
+        }
         if !leases.lessor.leads() {
             // A new leader's lessor starts only after its predecessors' entries are applied, so the
             // shutdown waits. The TTLs of another cluster's leases need no saving.
