@@ -3,13 +3,14 @@
 //! As in etcd, a member checks the quota before it proposes a request, with the size of its data.
 //! Once the alarm is raised, all members reject such requests (`store::alarm`) until there is space
 //! again (`member::quota`) or a client disarms it. The size counts the data that are kept, so a
-//! compaction is enough to free space. Deletions and compactions are always allowed.
+//! compaction is enough to free space. The quota refuses no deletion or compaction.
 //!
 //! On a busy host, a compaction's jobs may lag. Until they have removed its revisions, the data may
 //! therefore exceed the quota by half, and the member slows down writes instead (`member::upkeep`).
 //!
 //! The same requests are rejected while the disks of too many voters are full (`member::reserve`).
-//! That raises no alarm.
+//! That raises no alarm. A deletion is then rejected if it may not fit into the reserve, because it
+//! would hold up all later requests until the volume is enlarged.
 //!
 //! The cost of a request is etcd's estimate. The quota holds for v2's keys, too. In etcd they are
 //! only in memory.
@@ -19,10 +20,14 @@ use std::rc::Rc;
 use prost::Message;
 use urd_base::error::Unavailable;
 use urd_base::ids::MemberId;
+use urd_base::limits::DISK_RESERVE_BYTES_MAX;
 use urd_proto::etcdserverpb::alarm_request::AlarmAction;
 use urd_proto::etcdserverpb::request_op::Request;
-use urd_proto::etcdserverpb::{AlarmRequest, AlarmType, PutRequest, RequestOp, TxnRequest};
+use urd_proto::etcdserverpb::{
+    AlarmRequest, AlarmType, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
+};
 use urd_rpc::reply::{Respond, callback};
+use urd_rpc::status::{Code, Status};
 use urd_store::command::{Command, CommandKind};
 use urd_store::command_rules::Growth;
 use urd_store::{View, v2};
@@ -33,6 +38,10 @@ use crate::node::{LogAccess, StateAccess};
 /// value.
 const KEY_COST: u64 = 256;
 pub const LEASE_COST: u64 = 64;
+/// A deleted key takes twice its length, and about this much more, until it is compacted.
+const TOMBSTONE_BYTES: u64 = 50;
+/// A deletion of this size is accepted on any disk.
+const SMALL_DELETION_BYTES: u64 = 4 << 20;
 
 pub fn put_cost(request: &PutRequest) -> u64 {
     KEY_COST + (request.key.len() + request.value.len()) as u64
@@ -107,6 +116,52 @@ fn exceeds_despite_compaction(node: &impl StateAccess, cost: u64) -> bool {
     exceeds(quota_bytes.saturating_add(grace_bytes), node.bytes_in_use(), cost)
 }
 
+/// About the disk space that a deletion takes, judging by its first key. If that cannot be read,
+/// applying the deletion will report the damage.
+pub fn deletion_bytes(
+    view: &View,
+    DeleteRangeRequest { key, range_end, .. }: &DeleteRangeRequest,
+) -> u64 {
+    let (key, range_end) = (key.clone(), range_end.clone());
+    let first =
+        RangeRequest { key, range_end, limit: 1, keys_only: true, ..RangeRequest::default() };
+    let Ok(Ok(found)) = view.range(&first) else { return 0 };
+    let key_bytes = found.kvs.first().map_or(0, |first| first.key.len() as u64);
+    found.count.cast_unsigned() * (2 * key_bytes + TOMBSTONE_BYTES)
+}
+
+/// The same for a transaction's more expensive branch.
+pub fn txn_deletion_bytes(view: &View, request: &TxnRequest) -> u64 {
+    let branch_bytes = |ops: &[RequestOp]| {
+        let operation_bytes = |op: &RequestOp| match &op.request {
+            Some(Request::RequestDeleteRange(range)) if !range.range_end.is_empty() => {
+                deletion_bytes(view, range)
+            }
+            Some(Request::RequestTxn(txn)) => txn_deletion_bytes(view, txn),
+            _ => 0,
+        };
+        ops.iter().map(operation_bytes).sum::<u64>()
+    };
+    branch_bytes(&request.success).max(branch_bytes(&request.failure))
+}
+
+/// On full disks, fails if a request's deletions take more than a third of the reserve. The rest is
+/// for the log, and for the merges that free their space.
+#[inline]
+pub fn check_deletions<N: StateAccess>(
+    node: &Rc<N>,
+    bytes: impl FnOnce(&View) -> u64,
+) -> Result<(), Status> {
+    let bytes_max =
+        || (node.bytes_in_use().min(DISK_RESERVE_BYTES_MAX) / 3).max(SMALL_DELETION_BYTES);
+    if node.refuses_growth() && bytes(&node.published().view) > bytes_max() {
+        let text = "etcdserver: no space left on the member's disk for so large a deletion: delete \
+                    smaller ranges, and compact after each";
+        return Err(Status::new(Code::ResourceExhausted, text));
+    }
+    Ok(())
+}
+
 /// The error for a request that fails [`is_exceeded`]'s check.
 pub fn refusal<N: StateAccess>(node: &Rc<N>) -> Unavailable {
     if node.refuses_growth() { Unavailable::DiskFull } else { Unavailable::NoSpace }
@@ -134,7 +189,7 @@ pub fn refuse<N: LogAccess>(node: &Rc<N>, reply: Box<dyn Respond>) {
 
 #[cfg(test)]
 mod tests {
-    use urd_proto::etcdserverpb::{CompactionRequest, DeleteRangeRequest, LeaseGrantRequest};
+    use urd_proto::etcdserverpb::{CompactionRequest, LeaseGrantRequest};
 
     use super::*;
 
@@ -150,6 +205,25 @@ mod tests {
         txn.failure = vec![RequestOp { request: Some(Request::RequestTxn(inner)) }, put(4)];
         assert_eq!(txn_cost(&txn), 3 * KEY_COST + 7);
         assert_eq!(txn_cost(&TxnRequest::default()), 0);
+    }
+
+    #[test]
+    fn a_deletion_takes_space_for_each_key_of_its_range() {
+        let mut store = urd_store::Store::new();
+        let mut batch = urd_store::command::BatchBuilder::default();
+        for key in ["a/1", "a/2", "b/1"] {
+            batch.append_command(&Command::Put(PutRequest {
+                key: key.into(),
+                ..PutRequest::default()
+            }));
+        }
+        let batch = urd_store::command::Batch::decode(batch.finish()).unwrap();
+        store.apply(urd_base::ids::Index(1), urd_base::ids::Term(1), &batch).unwrap();
+        let request =
+            DeleteRangeRequest { key: "a/".into(), range_end: "a0".into(), prev_kv: false };
+        let op = RequestOp { request: Some(Request::RequestDeleteRange(request)) };
+        let txn = TxnRequest { failure: vec![op], ..TxnRequest::default() };
+        assert_eq!(txn_deletion_bytes(&store.publish(), &txn), 2 * (6 + TOMBSTONE_BYTES));
     }
 
     #[test]

@@ -7,13 +7,12 @@
 
 use std::io;
 
+use urd_base::limits::DISK_RESERVE_BYTES_MAX;
 use urd_engine::JobResult;
 use urd_wal::disk::{Disk, File};
 
 /// A start removes this file, like all others whose names begin with that of the manifest.
 const RESERVE_FILE: &str = "checkpoint.reserve";
-/// Space for a checkpoint, and for the rewrite of one file of the history.
-const BYTES_MAX: u64 = 128 << 20;
 /// The reserve is a multiple of this size. A smaller store has none, since deletions would free
 /// little.
 const STEP_BYTES: u64 = 8 << 20;
@@ -41,7 +40,7 @@ pub(super) async fn resize(disk: &impl Disk, bytes_in_use: u64) -> io::Result<()
         remove_reserve(disk).await;
         return Ok(());
     }
-    let reserve_bytes = bytes_in_use.min(BYTES_MAX) / STEP_BYTES * STEP_BYTES;
+    let reserve_bytes = bytes_in_use.min(DISK_RESERVE_BYTES_MAX) / STEP_BYTES * STEP_BYTES;
     let Err(error) = allocate_reserve(disk, reserve_bytes).await else { return Ok(()) };
     remove_reserve(disk).await;
     // Other errors say nothing about space, and are reported by the next checkpoint if they last.

@@ -287,6 +287,8 @@ impl<D: Disk> MemberUpkeep<D> {
                 self.space.record_checkpoint(None);
             }
             Ok(statistics) if kind == JobKind::Compaction => {
+                // Merges and rewrites now need less space, and free more.
+                self.merges_paused_until = None;
                 let starts =
                     self.compaction_start_times.expect("invariant: the compaction was begun");
                 let mut total_duration = None;

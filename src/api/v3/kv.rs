@@ -93,9 +93,12 @@ pub fn put<N: LogAccess>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
     }
 }
 
-/// A deletion needs no space, so the quota is not checked.
 pub fn delete_range<N: LogAccess>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
-    match decode_valid(message, validate::delete_range).and_then(|_| check_size(node, message)) {
+    let checked = decode_valid(message, validate::delete_range).and_then(|request| {
+        check_size(node, message)?;
+        quota::check_deletions(node, |view| quota::deletion_bytes(view, &request))
+    });
+    match checked {
         Ok(()) => node.propose_write(CommandKind::DeleteRange, message, reply),
         Err(status) => reply.fail(status),
     }
@@ -112,7 +115,9 @@ pub fn txn<N: LogAccess + MaintenanceAccess>(node: &Rc<N>, message: &Bytes, repl
                 node.queue_linearizable_read(WaitingRead::Txn(request, reply));
             }
         }
-        Ok(request) => match check_size(node, message) {
+        Ok(request) => match check_size(node, message).and_then(|()| {
+            quota::check_deletions(node, |view| quota::txn_deletion_bytes(view, &request))
+        }) {
             Ok(()) if quota::is_exceeded(node, quota::txn_cost(&request)) => {
                 quota::refuse(node, reply);
             }
