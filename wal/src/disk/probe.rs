@@ -21,6 +21,8 @@ const PROBE_FILE: &str = "probe.fill";
 /// `f_type` of file systems in memory.
 const TMPFS_MAGIC: u32 = 0x0102_1994;
 const RAMFS_MAGIC: u32 = 0x8584_58f6;
+/// btrfs syncs twice for a write that has both `O_DIRECT` and `O_DSYNC`.
+const BTRFS_MAGIC: u32 = 0x9123_683e;
 
 /// Alignment of write buffers in memory, in bytes.
 pub(super) const MEMORY_ALIGNMENT: usize = 4096;
@@ -38,14 +40,15 @@ pub(super) struct Capabilities {
 }
 
 impl Capabilities {
+    const PAGE_CACHE: Self = Self {
+        is_direct: false,
+        block_bytes: format::PAGE_CACHE_BLOCK_BYTES,
+        completes_in_interrupt: false,
+        warning: None,
+    };
+
     fn without_direct_io(directory: &Path, warning: &str) -> Self {
-        let warning = Some(format!("{}: {warning}", directory.display()));
-        Self {
-            is_direct: false,
-            block_bytes: format::PAGE_CACHE_BLOCK_BYTES,
-            completes_in_interrupt: false,
-            warning,
-        }
+        Self { warning: Some(format!("{}: {warning}", directory.display())), ..Self::PAGE_CACHE }
     }
 }
 
@@ -57,6 +60,9 @@ pub(super) fn examine(directory: &Path) -> io::Result<Capabilities> {
         let warning =
             "a file system in memory: nothing written here survives a restart of the machine";
         return Ok(Capabilities::without_direct_io(directory, warning));
+    }
+    if file_system_type == BTRFS_MAGIC {
+        return Ok(Capabilities::PAGE_CACHE);
     }
     let path = directory.join(PROBE_FILE);
     let file =

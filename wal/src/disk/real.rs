@@ -6,6 +6,7 @@
 //!
 //! Where the log cannot use `O_DIRECT`, the same writes go through the page cache, still with
 //! `O_DSYNC`: as durable, but slower. On tmpfs nothing is durable. A warning reports either.
+//! On btrfs the page cache is the faster way, so it is used without a warning.
 //!
 //! All calls run on the caller's [`Threads`], which may pass writes to io_uring.
 //!
