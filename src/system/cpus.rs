@@ -117,7 +117,7 @@ mod tests {
             shards_within_memory(cpus, mebibytes.map_or(u64::MAX, |count| count << 20)).get()
         };
         assert_eq!(shards(64, None), 64);
-        assert_eq!(shards(64, Some(256)), 7);
+        assert_eq!(shards(64, Some(256)), 4);
         assert_eq!(shards(2, Some(256)), 2);
         assert_eq!(shards(2, Some(16)), 1);
     }

@@ -17,52 +17,13 @@ use urd_base::race::after;
 use urd_member::published::Published;
 use urd_memory::{Account, Grant, Kind};
 use urd_rpc::status::{Code, Status};
-use urd_store::{LargeMessage, LargeRead, RangeScan, View};
 
+use super::movable::Movable;
 use crate::node::Tasks;
 
 /// A response that waits moves at least this often. It does so at once when another one of its
 /// shard sees a new checkpoint, so a shard keeps the changes of only one earlier checkpoint.
 pub(super) const RENEWAL_INTERVAL: Duration = Duration::from_secs(1);
-
-/// The state of a response that reads from a view.
-pub(super) trait Movable {
-    /// Continues in `view`. False if that would change the response.
-    fn move_to(&mut self, view: &View) -> bool;
-}
-
-impl Movable for RangeScan {
-    fn move_to(&mut self, view: &View) -> bool {
-        self.move_to(view)
-    }
-}
-
-impl Movable for LargeRead {
-    fn move_to(&mut self, view: &View) -> bool {
-        self.move_to(view)
-    }
-}
-
-impl Movable for LargeMessage {
-    fn move_to(&mut self, view: &View) -> bool {
-        self.move_to(view)
-    }
-}
-
-impl<M: Movable, const N: usize> Movable for [M; N] {
-    fn move_to(&mut self, view: &View) -> bool {
-        self.iter_mut().all(|it| it.move_to(view))
-    }
-}
-
-/// Stands for a response that reads more than keys, which only its own view has.
-pub(super) struct Fixed;
-
-impl Movable for Fixed {
-    fn move_to(&mut self, _: &View) -> bool {
-        false
-    }
-}
 
 /// The response cannot move, and there is no memory to keep its view.
 pub(super) struct ViewLost;

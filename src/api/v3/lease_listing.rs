@@ -14,7 +14,8 @@ use urd_rpc::status::{Code, Status};
 use urd_store::{Checked, View};
 
 use super::answers::until_uncongested;
-use super::held_view::{Fixed, HeldView, Movable};
+use super::held_view::HeldView;
+use super::movable::{Fixed, Movable};
 use super::parts::{self, MessageMemory, Parts};
 use crate::node::{Tasks, run_read_step};
 

@@ -15,7 +15,8 @@ use urd_rpc::reply::ReplyStream;
 use urd_rpc::status::Status;
 use urd_store::Checked;
 
-use super::held_view::{HeldView, Movable};
+use super::held_view::HeldView;
+use super::movable::Movable;
 use crate::node::{Tasks, run_read_step};
 
 /// A message up to this size is never split.

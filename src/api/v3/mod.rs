@@ -20,6 +20,7 @@ pub(crate) mod lock;
 mod long_message;
 pub(crate) mod maintenance;
 pub mod migration;
+mod movable;
 mod parts;
 mod pipe;
 mod queue;

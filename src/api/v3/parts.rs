@@ -18,7 +18,8 @@ use urd_rpc::reply::ReplyStream;
 use urd_rpc::status::{CANCELLED, Code, Status};
 use urd_store::{Checked, LargeMessage};
 
-use super::held_view::{HeldView, Movable, RENEWAL_INTERVAL, ViewLost, stalled_for_too_long};
+use super::held_view::{HeldView, RENEWAL_INTERVAL, ViewLost, stalled_for_too_long};
+use super::movable::Movable;
 use crate::node::{Tasks, fail_if_damaged, run_read_step, with_owned_state, with_timeout};
 use crate::slow_readers::SpillFile;
 

@@ -25,7 +25,8 @@ use urd_rpc::status::{CANCELLED, Code, Status};
 use urd_store::Checked;
 use urd_store::migration::Phase;
 
-use super::held_view::{Fixed, HeldView, change_bytes};
+use super::held_view::{HeldView, change_bytes};
+use super::movable::Fixed;
 use super::requests::decode;
 use super::snapshot_barrier::{self, Freshness};
 use crate::node::{

@@ -21,7 +21,7 @@ pub(super) use self::send::send;
 use super::horizon::Horizon;
 use super::range::Selection;
 use super::sizes::STEP_BYTES;
-use crate::v3::held_view::Movable;
+use crate::v3::movable::Movable;
 
 /// The events of one large revision for one watcher.
 #[derive(Clone, Debug)]
