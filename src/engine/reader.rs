@@ -14,8 +14,8 @@ use crate::change::ChangeId;
 use crate::damage::Checked;
 use crate::history::{History, HistoryChange, HistoryCursor, ReplacedVersions, SLOT_BYTES};
 use crate::index::{
-    ALL_COMPACTED, CachedLookUps, ChangeQuery, CountProgress, FoundChanges, Index, KeyCursor,
-    MemoryMerges, TableCursor,
+    ALL_COMPACTED, CachedLookUps, ChangeQuery, Charging, CountProgress, FoundChanges, Index,
+    KeyCursor, MemoryMerges, TableCursor,
 };
 use crate::output::FileRole;
 use crate::run::{IndexEntry, Residence, RunQueue, descend};
@@ -112,6 +112,10 @@ impl EngineReader {
         copy
     }
 
+    fn charging(&self, role: FileRole) -> Charging {
+        Charging::new(self.index(role).1, &self.sizes)
+    }
+
     /// The index of `role`, and the revision before which a merge of its runs keeps only the newest
     /// change of each key.
     pub(crate) fn index(&self, role: FileRole) -> (&Index, Revision) {
@@ -131,12 +135,12 @@ impl EngineReader {
     }
 
     pub fn cursor_at(&self, key: &[u8]) -> Checked<TableCursor<'_>> {
-        TableCursor::new(self, key, None)
+        TableCursor::new(&self.tables, self.charging(FileRole::Tables), key, None)
     }
 
     /// The bound saves the cursor from scanning tombstones beyond `end`.
     pub fn cursor_in(&self, key: &[u8], end: Vec<u8>) -> Checked<TableCursor<'_>> {
-        TableCursor::new(self, key, Some(end))
+        TableCursor::new(&self.tables, self.charging(FileRole::Tables), key, Some(end))
     }
 }
 
@@ -155,13 +159,13 @@ impl EngineReader {
     /// Iterates in ascending order over the keys from `from` on, each with its newest index entry
     /// up to the change `until`.
     pub fn keys_from(&self, from: &[u8], until: ChangeId) -> Checked<KeyCursor<'_>> {
-        KeyCursor::ascending_from(self, FileRole::Keys, from, until)
+        KeyCursor::ascending_from(&self.keys, self.charging(FileRole::Keys), from, until)
     }
 
     /// Iterates backwards over the keys before `end` (`None`: all), each with its newest index
     /// entry up to the change `until`.
     pub fn keys_before(&self, end: Option<&[u8]>, until: ChangeId) -> Checked<KeyCursor<'_>> {
-        KeyCursor::descending_before(self, end, until)
+        KeyCursor::descending_before(&self.keys, self.charging(FileRole::Keys), end, until)
     }
 
     /// All versions that compactions have kept of the keys from `from` on, sorted by key, each

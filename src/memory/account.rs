@@ -1,19 +1,15 @@
 //! The owner of grants: a connection, or a shard.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
-use std::sync::atomic::{AtomicBool, AtomicUsize};
 
 use tokio::sync::Mutex;
 
-use super::grant::{Grant, TooLarge};
+use super::holdings::Holdings;
 use super::kind::{Amounts, Kind};
-use super::pool::{Claim, Pool};
-
-/// An account takes whole chunks from the pool, so that small changes stay its own. They grow with
-/// what it holds.
-const CHUNK_BYTES_MIN: usize = 2048;
-const CHUNKS_MAX: usize = 32;
+use super::pool::Pool;
+use super::waiters::Claim;
 
 /// A handle on what one connection holds. Clones share it. The default has a pool without a limit.
 #[derive(Clone, Debug)]
@@ -30,30 +26,6 @@ struct Connection {
     /// The calls of a connection wait in order, and only the first is in the pool's queue.
     first_waiter: Mutex<()>,
     is_overdrawn: AtomicBool,
-}
-
-#[derive(Debug, Default)]
-pub(super) struct Holdings {
-    held: Amounts<AtomicUsize>,
-    /// The bytes of buffers for which the pool is not asked.
-    floor: usize,
-    incomplete_messages: AtomicUsize,
-}
-
-impl Holdings {
-    /// The bytes that the pool is charged for `held` bytes.
-    #[inline]
-    fn charge_for(&self, kind: Kind, held: usize) -> usize {
-        let floor = if kind == Kind::Buffers { self.floor } else { 0 };
-        let bytes = held.saturating_sub(floor);
-        let chunk_mask = CHUNK_BYTES_MIN.max(bytes.next_power_of_two() / CHUNKS_MAX) - 1;
-        (bytes + chunk_mask) & !chunk_mask
-    }
-
-    #[inline]
-    pub(super) fn charged(&self, kind: Kind) -> usize {
-        self.charge_for(kind, self.held[kind].load(SeqCst))
-    }
 }
 
 impl Default for Account {
@@ -85,31 +57,6 @@ impl Account {
         &self.connection.pool
     }
 
-    /// A grant of no bytes yet.
-    #[inline]
-    pub fn grant(&self, kind: Kind) -> Grant {
-        Grant::new(self.clone(), kind)
-    }
-
-    #[inline]
-    pub fn try_take(&self, kind: Kind, bytes: usize) -> Option<Grant> {
-        let mut grant = self.grant(kind);
-        grant.try_resize(bytes).then_some(grant)
-    }
-
-    pub async fn take(&self, kind: Kind, bytes: usize) -> Result<Grant, TooLarge> {
-        let mut grant = self.grant(kind);
-        grant.resize(bytes).await?;
-        Ok(grant)
-    }
-
-    /// A grant for bytes that exist. See [`Grant::cover`].
-    pub fn cover(&self, kind: Kind, bytes: usize) -> Grant {
-        let mut grant = self.grant(kind);
-        grant.cover(bytes);
-        grant
-    }
-
     /// About how many more bytes of `kind` the account could get now.
     #[inline]
     pub fn available(&self, kind: Kind) -> usize {
@@ -121,10 +68,6 @@ impl Account {
     #[inline]
     pub fn spare(&self) -> usize {
         self.available_in(self.pool().room(Kind::Buffers) / 4 * 3, Kind::Buffers)
-    }
-
-    pub fn try_spare(&self, bytes: usize) -> Option<Grant> {
-        if bytes <= self.spare() { self.try_take(Kind::Buffers, bytes) } else { None }
     }
 
     #[inline]
@@ -148,7 +91,7 @@ impl Account {
         kinds.into_iter().any(|kind| self.holdings().charged(kind) > 0)
     }
 
-    /// Whether a [`Grant::cover`] has failed. The connection must end, which frees those bytes.
+    /// Whether a [`Grant::cover`](crate::Grant::cover) has failed. The connection must end, which frees those bytes.
     #[inline]
     pub fn is_overdrawn(&self) -> bool {
         self.connection.is_overdrawn.load(Relaxed)

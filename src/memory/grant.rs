@@ -9,8 +9,8 @@ use urd_base::coverage::RarePath;
 
 use super::account::Account;
 use super::kind::Kind;
-use super::pool::Claim;
-use super::waiters::Ticket;
+use super::pool::NoRetry;
+use super::waiters::{Claim, Ticket};
 
 /// Dropping it returns its bytes to the pool. Shrinking it always succeeds.
 #[derive(Debug)]
@@ -26,17 +26,40 @@ pub struct Grant {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TooLarge;
 
-/// Why a call cannot [start again](Grant::resize_for_retry) with more memory.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum NoRetry {
-    TooLarge,
-    /// Other calls keep so much while they wait that all of them might wait for each other.
-    Crowded,
+impl Account {
+    /// A grant of no bytes yet.
+    #[inline]
+    pub fn grant(&self, kind: Kind) -> Grant {
+        Grant::new(self.clone(), kind)
+    }
+
+    #[inline]
+    pub fn try_take(&self, kind: Kind, bytes: usize) -> Option<Grant> {
+        let mut grant = self.grant(kind);
+        grant.try_resize(bytes).then_some(grant)
+    }
+
+    pub async fn take(&self, kind: Kind, bytes: usize) -> Result<Grant, TooLarge> {
+        let mut grant = self.grant(kind);
+        grant.resize(bytes).await?;
+        Ok(grant)
+    }
+
+    /// A grant for bytes that exist. See [`Grant::cover`].
+    pub fn cover(&self, kind: Kind, bytes: usize) -> Grant {
+        let mut grant = self.grant(kind);
+        grant.cover(bytes);
+        grant
+    }
+
+    pub fn try_spare(&self, bytes: usize) -> Option<Grant> {
+        if bytes <= self.spare() { self.try_take(Kind::Buffers, bytes) } else { None }
+    }
 }
 
 impl Grant {
     #[inline]
-    pub(super) fn new(account: Account, kind: Kind) -> Self {
+    fn new(account: Account, kind: Kind) -> Self {
         Self { account, kind, bytes: 0, ticket: None }
     }
 

@@ -23,6 +23,7 @@
 
 mod account;
 mod grant;
+mod holdings;
 mod kind;
 mod plan;
 mod pool;
@@ -30,10 +31,10 @@ pub mod reaper;
 mod waiters;
 
 pub use self::account::Account;
-pub use self::grant::{Grant, NoRetry, TooLarge};
+pub use self::grant::{Grant, TooLarge};
 pub use self::kind::{Amounts, Kind};
 pub use self::plan::MemoryPlan;
-pub use self::pool::Pool;
+pub use self::pool::{NoRetry, Pool};
 
 #[cfg(test)]
 mod tests;

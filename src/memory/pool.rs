@@ -5,9 +5,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use super::grant::NoRetry;
 use super::kind::{Amounts, Kind};
-use super::waiters::{Ticket, Waiters};
+use super::waiters::{Claim, Ticket, Waiters};
 
 /// An account leaves free this many times what it holds, up to a quarter of the room.
 const LEFT_PER_HELD: usize = 4;
@@ -38,14 +37,12 @@ impl Drop for Kept<'_> {
     }
 }
 
-/// Who asks for memory, which decides how much must stay free.
+/// Why a call cannot [start again](crate::Grant::resize_for_retry) with more memory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Claim {
-    Ordinary,
-    /// The oldest waiter, in its turn.
-    Oldest,
-    /// The bytes exist already, so they may exceed the room of their kind.
-    Existing,
+pub enum NoRetry {
+    TooLarge,
+    /// Other calls keep so much while they wait that all of them might wait for each other.
+    Crowded,
 }
 
 /// Without a limit.

@@ -11,14 +11,23 @@ use std::time::{Duration, Instant};
 
 use urd_base::coverage::RarePath;
 
-use super::account::Holdings;
+use super::holdings::Holdings;
 use super::kind::{Amounts, Kind};
-use super::pool::Claim;
 
 /// A waiter is *overdue* after this many ticks.
 const PATIENCE_TICKS: u64 = 2;
 /// One tick in this many belongs to the oldest waiter, if that is overdue.
 const TICKS_PER_TURN: u64 = 3;
+
+/// Who asks for memory, which decides how much must stay free.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Claim {
+    Ordinary,
+    /// The oldest waiter, in its turn.
+    Oldest,
+    /// The bytes exist already, so they may exceed the room of their kind.
+    Existing,
+}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Ticket {

@@ -7,7 +7,7 @@ use urd_base::random::SplitMix64;
 use urd_base::version::{Feature, Version};
 use urd_engine::Checked;
 
-use super::gaps::Gaps;
+use super::gaps::{Confirmed, Gaps};
 use super::keys;
 use super::members::{FIRST_INDEX, FIRST_TERM, Member, remove_member, write_member};
 use super::store::Store;
@@ -120,6 +120,21 @@ impl Store {
             timeline: Timeline::from_random(random.draw()),
             assigned_by_upgrade: false,
         })
+    }
+
+    /// Call it before the first entry that is not known to be committed.
+    pub fn confirmed(&self) -> Confirmed {
+        self.gaps().confirmed().unwrap_or(self.state.position())
+    }
+
+    /// Records for the next gap that the writes after `confirmed` may not be committed. A standby
+    /// needs no record, because it takes its revisions from its source.
+    pub fn record_unconfirmed(&mut self, confirmed: Confirmed) -> Checked<()> {
+        if confirmed == self.state.position() || self.migration_record().is_some() {
+            return Ok(());
+        }
+        let gaps = self.gaps().with_confirmed(Some(confirmed));
+        gaps.replace(&mut self.state.gaps, &mut self.engine)
     }
 
     /// A standby gets no gap, because it copies the lost changes again, with their revisions.

@@ -1,7 +1,6 @@
 //! The part of the store's data that is kept decoded in memory.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use urd_base::error::Rejected;
 use urd_base::ids::Revision;
@@ -11,14 +10,13 @@ use super::alarm::RaisedAlarms;
 use super::auth::Auth;
 use super::count::RangeCountCache;
 use super::fault::{StoreFault, none_if_invalid};
-use super::gaps::{Confirmed, Gap, Gaps};
+use super::gaps::{Confirmed, Gaps};
 use super::hashed_blocks::CompactedBlocks;
 use super::keys::HAS_COMPRESSED_KEY;
 use super::members::{self, Members};
 use super::meta::StoreMeta;
 use super::migration::{self, Hold, MigrationRecord, Phase};
-use super::unconfirmed;
-use super::v2::{self, V2Meta};
+use super::v2::V2Meta;
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct StoreState {
@@ -97,24 +95,6 @@ impl StoreState {
 
     pub(super) fn position(&self) -> Confirmed {
         Confirmed { revision: self.meta.revision, v2_index: self.v2.index }
-    }
-
-    /// Closes the open gap, if any, by the Unix time `now` of a leader.
-    pub(super) fn close_gap(&mut self, engine: &mut Engine, now: Duration) -> Checked<()> {
-        if !self.gaps.is_open() {
-            return Ok(());
-        }
-        let after = self.meta.revision;
-        let Confirmed { revision, v2_index } = self.gaps.confirmed().unwrap_or(self.position());
-        let gap =
-            Gap { confirmed: revision.min(after), after, end: self.gaps.next_end(after, now) };
-        self.gaps.closed_with(gap).replace(&mut self.gaps, engine)?;
-        // The store must not stay at a lost revision.
-        if let Some(gap) = self.gaps.losing(after) {
-            self.pass_gap();
-            unconfirmed::rewrite_keys(engine, self, gap.confirmed)?;
-        }
-        v2::skip_lost_indexes(engine, &mut self.v2, v2_index, now)
     }
 
     /// A standby's revision follows that of its source.

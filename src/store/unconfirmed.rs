@@ -10,47 +10,48 @@
 //! Create revisions stay, because the holders of locks and their waiters rely on them.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use bytes::Bytes;
 use urd_base::ids::Revision;
 use urd_engine::{ChangeId, Checked, Engine};
 
-use super::gaps::Confirmed;
+use super::gaps::{Confirmed, Gap};
 use super::mvcc::{KeyWriter, Scratch};
 use super::state::StoreState;
-use super::store::Store;
+use super::v2;
 use super::walk::find_newest;
 
-impl Store {
-    /// Call it before the first entry that is not known to be committed.
-    pub fn confirmed(&self) -> Confirmed {
-        self.gaps().confirmed().unwrap_or(self.state.position())
-    }
-
-    /// Records for the next gap that the writes after `confirmed` may not be committed. A standby
-    /// needs no record, because it takes its revisions from its source.
-    pub fn record_unconfirmed(&mut self, confirmed: Confirmed) -> Checked<()> {
-        if confirmed == self.state.position() || self.migration_record().is_some() {
+impl StoreState {
+    /// Closes the open gap, if any, by the Unix time `now` of a leader.
+    pub(super) fn close_gap(&mut self, engine: &mut Engine, now: Duration) -> Checked<()> {
+        if !self.gaps.is_open() {
             return Ok(());
         }
-        let gaps = self.gaps().with_confirmed(Some(confirmed));
-        gaps.replace(&mut self.state.gaps, &mut self.engine)
+        let after = self.meta.revision;
+        let Confirmed { revision, v2_index } = self.gaps.confirmed().unwrap_or(self.position());
+        let gap =
+            Gap { confirmed: revision.min(after), after, end: self.gaps.next_end(after, now) };
+        self.gaps.closed_with(gap).replace(&mut self.gaps, engine)?;
+        // The store must not stay at a lost revision.
+        if let Some(gap) = self.gaps.losing(after) {
+            self.pass_gap();
+            rewrite_keys(engine, &mut self.meta.revision, gap.confirmed)?;
+        }
+        v2::skip_lost_indexes(engine, &mut self.v2, v2_index, now)
     }
 }
 
-/// Gives new revisions to the live keys that were written after `confirmed`.
-pub(super) fn rewrite_keys(
-    engine: &mut Engine,
-    state: &mut StoreState,
-    confirmed: Revision,
-) -> Checked<()> {
+/// Gives new revisions to the live keys that were written after `confirmed`, and raises the
+/// store's `revision`.
+fn rewrite_keys(engine: &mut Engine, revision: &mut Revision, confirmed: Revision) -> Checked<()> {
     let mut scratch = Scratch::default();
     for keys in keys_written_after(engine, confirmed)?.into_values() {
-        let mut writer = KeyWriter::new(engine, &mut scratch, state.meta.revision);
+        let mut writer = KeyWriter::new(engine, &mut scratch, *revision);
         for key in keys {
             writer.rewrite(&key)?;
         }
-        state.meta.revision = writer.revision();
+        *revision = writer.revision();
     }
     Ok(())
 }

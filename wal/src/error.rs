@@ -184,12 +184,7 @@ pub fn is_full(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
 
-/// Replaces the kernel's error, which is the same as for a lack of bytes.
-#[derive(Debug, thiserror::Error)]
-#[error("no inodes are left on the volume (see `df -i`)")]
-pub(crate) struct NoInodes;
-
 /// Whether an error means that the disk is full because it can hold no further file.
 pub fn lacks_inodes(error: &io::Error) -> bool {
-    error.get_ref().is_some_and(|source| source.is::<NoInodes>())
+    error.get_ref().is_some_and(|source| source.is::<crate::disk::NoInodes>())
 }

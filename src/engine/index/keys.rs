@@ -1,13 +1,10 @@
 //! Reads the keys of a range in their order, from all runs at once.
 
-use urd_base::ids::Revision;
-
 use super::Index;
 use super::gaps::Gap;
+use super::waste::Charging;
 use crate::change::ChangeId;
 use crate::damage::Checked;
-use crate::output::FileRole;
-use crate::reader::EngineReader;
 use crate::run::{Direction, IndexEntry, KeyBounds, RunCursor, RunQueue};
 
 /// After this many deleted keys in a row, a cursor first searches for the [end of the gap](super::gaps).
@@ -29,21 +26,12 @@ pub struct KeyCursor<'a> {
     gap_keys: u32,
     /// The value of `gap_keys` at which the rest of the gap is skipped.
     skip_at: u32,
-    /// A merge drops the keys that were deleted before this revision.
-    compacted_before: Revision,
-    /// The [wasted steps](super::waste) that are charged at a time.
-    charged_portion: u64,
+    charging: Charging,
 }
 
 impl<'a> KeyCursor<'a> {
     /// The cursor yields nothing before a seek.
-    fn new(
-        reader: &'a EngineReader,
-        role: FileRole,
-        until: ChangeId,
-        direction: Direction,
-    ) -> Self {
-        let (index, compacted_before) = reader.index(role);
+    fn new(index: &'a Index, charging: Charging, until: ChangeId, direction: Direction) -> Self {
         let runs = index.runs.iter().filter(|run| run.footer.oldest_revision <= until.revision);
         let mut cursors = Vec::with_capacity(index.runs.len() + 1);
         cursors.extend(runs.map(|run| RunCursor::new(run)));
@@ -55,28 +43,28 @@ impl<'a> KeyCursor<'a> {
             queue: RunQueue::new(cursors),
             gap_keys: 0,
             skip_at: GAP_KEYS_MIN,
-            compacted_before,
-            charged_portion: reader.sizes.merge_start_steps / 256,
+            charging,
         }
     }
 
     pub(crate) fn ascending_from(
-        reader: &'a EngineReader,
-        role: FileRole,
+        index: &'a Index,
+        charging: Charging,
         from: &[u8],
         until: ChangeId,
     ) -> Checked<Self> {
-        let mut keys = Self::new(reader, role, until, Direction::Ascending);
+        let mut keys = Self::new(index, charging, until, Direction::Ascending);
         keys.queue.seek(from)?;
         Ok(keys)
     }
 
     pub(crate) fn descending_before(
-        reader: &'a EngineReader,
+        index: &'a Index,
+        charging: Charging,
         end: Option<&[u8]>,
         until: ChangeId,
     ) -> Checked<Self> {
-        let mut keys = Self::new(reader, FileRole::Keys, until, Direction::Descending);
+        let mut keys = Self::new(index, charging, until, Direction::Descending);
         keys.queue.seek_before(end)?;
         Ok(keys)
     }
@@ -166,17 +154,18 @@ impl<'a> KeyCursor<'a> {
             };
             let other_run_at_key = self.queue.sorted.pop_if(|(other, _)| *other == key);
             let was_in_file = std::mem::replace(&mut is_newer_run_in_file, cursor.is_in_file());
-            if visible_entry.is_some_and(|it| !it.is_live && it.id.revision < self.compacted_before)
+            if visible_entry
+                .is_some_and(|it| !it.is_live && it.id.revision < self.charging.compacted_before)
             {
                 // The key goes only with a merge that includes the oldest of its runs.
                 dead_steps += steps;
                 if other_run_at_key.is_none() {
-                    cursor.charge(dead_steps, self.charged_portion);
+                    cursor.charge(dead_steps, self.charging.portion);
                 }
             } else if is_hidden && was_in_file == cursor.is_in_file() {
                 // A file's entry that is hidden by one in memory does not count, because new writes
                 // would soon hide it again.
-                cursor.charge(steps, self.charged_portion);
+                cursor.charge(steps, self.charging.portion);
             }
             self.queue.enqueue(cursor_index, self.direction);
             let Some((_, next_cursor_index)) = other_run_at_key else {
@@ -195,14 +184,12 @@ pub struct TableCursor<'a> {
 
 impl<'a> TableCursor<'a> {
     pub(crate) fn new(
-        reader: &'a EngineReader,
+        index: &'a Index,
+        charging: Charging,
         from: &[u8],
         end: Option<Vec<u8>>,
     ) -> Checked<Self> {
-        Ok(Self {
-            keys: KeyCursor::ascending_from(reader, FileRole::Tables, from, ChangeId::MAX)?,
-            end,
-        })
+        Ok(Self { keys: KeyCursor::ascending_from(index, charging, from, ChangeId::MAX)?, end })
     }
 
     /// Skips the records before `key`.

@@ -20,6 +20,7 @@ pub use self::cached::CachedLookUps;
 pub use self::changes::{ChangeQuery, FoundChanges};
 pub use self::count::CountProgress;
 pub use self::keys::{KeyCursor, TableCursor};
+pub(crate) use self::waste::Charging;
 pub(crate) use self::writer::{MemoryMerges, run_count_to_merge};
 use crate::change::ChangeId;
 use crate::damage::{Checked, unwrap_heap_read};

@@ -9,6 +9,8 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
+use urd_base::ids::Revision;
+
 use super::Index;
 use crate::run::Run;
 use crate::sizes::EngineSizes;
@@ -17,6 +19,21 @@ use crate::sizes::EngineSizes;
 const MEMORY_BYTES_PER_STEP: u64 = 32;
 /// A merge of files counts as four times as costly, since it also uses the disk.
 const FILE_BYTES_PER_STEP: u64 = 8;
+
+/// What a cursor must know to charge its wasted steps.
+#[derive(Clone, Copy)]
+pub(crate) struct Charging {
+    /// A merge drops the keys that were deleted before this revision.
+    pub(super) compacted_before: Revision,
+    /// The steps that are charged at a time.
+    pub(super) portion: u64,
+}
+
+impl Charging {
+    pub(crate) fn new(compacted_before: Revision, sizes: &EngineSizes) -> Self {
+        Self { compacted_before, portion: sizes.merge_start_steps / 256 }
+    }
+}
 
 impl Index {
     /// The positions of the newest runs in memory, if reads have paid for their merge.

@@ -20,8 +20,9 @@ fn patient() -> Options {
     Options { memory, tick: Duration::from_secs(3600), ..Options::default() }
 }
 
+/// A stall still outlasts a delayed acknowledgement of TCP.
 fn impatient() -> Options {
-    Options { tick: Duration::from_millis(5), ..patient() }
+    Options { tick: Duration::from_millis(25), ..patient() }
 }
 
 impl Server {

@@ -36,8 +36,6 @@ use std::path::{Path, PathBuf};
 
 use urd_base::files;
 
-use crate::error::NoInodes;
-
 /// A file as a directory lists it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DirectoryEntry {
@@ -190,3 +188,8 @@ pub fn free_bytes(directory: &Path) -> u64 {
     let found = rustix::fs::statvfs(directory).ok().filter(|found| found.f_blocks > 0);
     found.map_or(u64::MAX / 2, |found| found.f_bavail.saturating_mul(found.f_frsize))
 }
+
+/// Replaces the kernel's error, which is the same as for a lack of bytes.
+#[derive(Debug, thiserror::Error)]
+#[error("no inodes are left on the volume (see `df -i`)")]
+pub(crate) struct NoInodes;

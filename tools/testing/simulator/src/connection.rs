@@ -21,8 +21,7 @@ use urd_rpc::{
 };
 
 use crate::host::SteppedHost;
-use crate::memory::connect;
-use crate::memory::link::{Link, Pace};
+use crate::memory::link::{Link, Pace, connect};
 
 /// The part of a large message that fits into a connection at once.
 const PART_BYTES: usize = 16 << 10;

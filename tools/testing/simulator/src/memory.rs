@@ -13,17 +13,9 @@ use urd_api::slow_readers::SlowReaders;
 use urd_memory::reaper::{self, STALL_TICKS, Stall};
 use urd_memory::{Account, Amounts, Kind, Pool};
 
-use self::link::{Link, Pace};
+use self::link::{FLOOR_BYTES, Link, Pace, connect};
 use self::spill::MemorySpillSpace;
 use super::connection::ClientEnd;
-
-/// The buffers that a connection or a shard always gets.
-const FLOOR_BYTES: usize = 4096;
-
-/// The account of a new connection.
-pub(super) fn connect(pool: &Arc<Pool>) -> Account {
-    Account::new(pool, FLOOR_BYTES)
-}
 
 pub(super) struct MemberMemory {
     pub(super) pool: Arc<Pool>,

@@ -37,8 +37,9 @@ use super::access::Judged;
 use super::calls::{self, CallId, ClientCall, ClientReply};
 use super::connection::{CallStatus, ClientEnd};
 use super::lockers;
+use super::memory::MemberMemory;
 use super::memory::crowd::Crowd;
-use super::memory::{MemberMemory, connect};
+use super::memory::link::connect;
 use super::operator_calls::OperatorCall;
 use super::probes::{Probe, ProbeResult, ProbeResults};
 use super::restarter::SimulatedRestarter;
@@ -205,7 +206,12 @@ impl Shards {
         let Some(Contention { memory, crowd, rng }) = &mut self.contention else { return Ok(()) };
         let shard = &self.shards[rng.usize(..self.shards.len())].shard;
         memory.tick(shard.host().now(), is_busy)?;
-        crowd.tick(shard.published().view.revision().0, is_busy, memory, &mut self.results)?;
+        crowd.tick(
+            shard.published().view.revision().0,
+            is_busy,
+            memory,
+            (&mut self.results.probes, &mut self.results.watches),
+        )?;
         if !is_busy || shard.published().leader.is_none() || shard.is_draining() {
             return Ok(());
         }

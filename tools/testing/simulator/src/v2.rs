@@ -25,7 +25,7 @@ use urd_store::auth::ROOT;
 use urd_store::v2::{EventNode, V2Event};
 
 use crate::host::SteppedHost;
-use crate::memory::connect;
+use crate::memory::link::connect;
 
 /// All events are kept, so that each acknowledged one can be found; unless there is a quota.
 pub(super) const HISTORY: u64 = 1 << 20;

@@ -25,13 +25,12 @@ use urd_rpc::status::Code;
 use urd_rpc::{Method, Status};
 use urd_store::auth::ROOT;
 
-use super::link::Pace;
-use super::{MemberMemory, connect};
+use super::MemberMemory;
+use super::link::{Pace, connect};
 use crate::connection::{CallStatus, ClientEnd};
 use crate::host::SteppedHost;
 use crate::probes::{self, ProbeResult, V3Response};
 use crate::settings::TXN_OPS;
-use crate::shards::ShardResults;
 
 /// No client arrives while so many calls are open.
 const CALLS_MAX: usize = 16;
@@ -145,7 +144,7 @@ impl Crowd {
         revision: i64,
         is_busy: bool,
         memory: &MemberMemory,
-        results: &mut ShardResults,
+        (probes, watches): (&mut Vec<ProbeResult>, &mut Vec<WatchRecord>),
     ) -> Result<(), String> {
         let is_over = !is_busy
             && memory.pool.waiting(Kind::Work) == 0
@@ -161,7 +160,7 @@ impl Crowd {
             let is_read = call.end.status().is_some() && call.end.account().held().total() == 0;
             is_read || call.end.is_cancelled()
         };
-        self.calls.extract_if(.., has_ended).try_for_each(|call| call.end(memory, results))
+        self.calls.extract_if(.., has_ended).try_for_each(|call| call.end(memory, probes, watches))
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -226,7 +225,12 @@ impl OpenCall {
         newest.is_some_and(|event| revision_of(event) >= *last)
     }
 
-    fn end(self, memory: &MemberMemory, results: &mut ShardResults) -> Result<(), String> {
+    fn end(
+        self,
+        memory: &MemberMemory,
+        probes: &mut Vec<ProbeResult>,
+        watches: &mut Vec<WatchRecord>,
+    ) -> Result<(), String> {
         let Self { request, end, .. } = self;
         let is_whole = match end.status() {
             None => false,
@@ -251,7 +255,7 @@ impl OpenCall {
         };
         let responses = match request {
             Request::Watch(record, _) => {
-                results.watches.push(record);
+                watches.push(record);
                 Vec::new()
             }
             _ if !is_whole => Vec::new(),
@@ -264,7 +268,7 @@ impl OpenCall {
             Request::Leases => vec![V3Response::Leases(merged(&end))],
             Request::TimeToLive(_) => vec![V3Response::TimeToLive(merged(&end))],
         };
-        results.probes.extend(responses.into_iter().map(ProbeResult::V3));
+        probes.extend(responses.into_iter().map(ProbeResult::V3));
         Ok(())
     }
 }

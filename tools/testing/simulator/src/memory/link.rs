@@ -1,12 +1,22 @@
 //! The flow control of one call. What exceeds the client's window stays in the member's memory.
 
+use std::sync::Arc;
+
 use fastrand::Rng;
 use urd_memory::reaper::STALL_TICKS;
-use urd_memory::{Account, Grant, Kind};
+use urd_memory::{Account, Grant, Kind, Pool};
 
 /// A connection with more buffers is congested.
 const CONGESTED_BYTES: usize = 16 << 10;
 const WINDOW_BYTES_MAX: usize = 1 << 30;
+
+/// The buffers that a connection or a shard always gets.
+pub(super) const FLOOR_BYTES: usize = 4096;
+
+/// The account of a new connection.
+pub(crate) fn connect(pool: &Arc<Pool>) -> Account {
+    Account::new(pool, FLOOR_BYTES)
+}
 
 /// How a client reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
