@@ -6,7 +6,8 @@ use std::sync::Arc;
 
 use urd_base::ids::Revision;
 
-use crate::blocks::FileFormat;
+use crate::blob::Blob;
+use crate::blocks::{FileFormat, Salt};
 use crate::history::range_worth_rewriting;
 use crate::index::run_count_to_merge;
 use crate::job::JobKind;
@@ -38,6 +39,11 @@ pub(crate) enum NextJob {
         role: FileRole,
         runs: Range<usize>,
     },
+    /// The same for a merge that reads have paid for.
+    MergeForReads {
+        role: FileRole,
+        runs: Range<usize>,
+    },
     /// The same for the newest runs in memory.
     MergeInMemory {
         role: FileRole,
@@ -48,6 +54,11 @@ pub(crate) enum NextJob {
     /// Rewrite the history segments at these positions.
     Rewrite {
         segments: Range<usize>,
+    },
+    /// Copy the file of format 4 at this position.
+    Convert {
+        role: FileRole,
+        position: usize,
     },
     /// A defragmentation has copied all that it must. Begin the checkpoint that deletes the old
     /// files.
@@ -93,8 +104,29 @@ pub(crate) fn choose(plan: &JobPlan, data: &EngineReader, allowed: AllowedJobs) 
         Some(Defragmentation::Copy { .. }) if plan.running.is_empty() => {
             NextJob::CommitDefragmentation
         }
+        None if plan.running.is_empty() => {
+            conversion(plan, data).unwrap_or(NextJob::NothingWorthCopying)
+        }
         _ => NextJob::NothingWorthCopying,
     }
+}
+
+/// The newest file of format 4 that has not been tried. A conversion frees no space, so it comes last.
+fn conversion(plan: &JobPlan, data: &EngineReader) -> Option<NextJob> {
+    let is_old = |blob: &Blob, salt: Option<Salt>| {
+        data.format == FileFormat::BlockChecksums
+            && salt.is_none()
+            && blob.file_id().is_some_and(|file| !plan.tried_conversions.contains(&file.number))
+    };
+    [FileRole::Tables, FileRole::Keys, FileRole::History].into_iter().find_map(|role| {
+        let position = match role {
+            FileRole::History => {
+                data.history.frozen.iter().rposition(|it| is_old(&it.segment.blob, it.segment.salt))
+            }
+            _ => data.index(role).0.runs.iter().rposition(|run| is_old(&run.blob, run.salt)),
+        };
+        Some(NextJob::Convert { role, position: position? })
+    })
 }
 
 /// Checkpoints and compactions alternate, so that neither starves. A defragmentation's checkpoints
@@ -138,15 +170,15 @@ fn merge_for_reads(plan: &JobPlan, data: &EngineReader) -> Option<NextJob> {
             return None;
         }
         Some(if plan.has_spilled_for_merge {
-            NextJob::Merge { role, runs }
+            NextJob::MergeForReads { role, runs }
         } else {
             NextJob::Spill
         })
     })
 }
 
-/// Prefers a defragmentation, then a merge that drops many compacted entries, then the conversion of
-/// an old file, then a merge of the newest runs of similar size.
+/// Prefers a defragmentation, then a merge that drops many compacted entries, then a merge of the
+/// newest runs of similar size.
 pub(crate) fn runs_to_merge(
     plan: &JobPlan,
     data: &EngineReader,
@@ -166,11 +198,6 @@ pub(crate) fn runs_to_merge(
         }
         if is_compaction_complete && let Some(runs) = runs_with_garbage(data, role, file_runs) {
             return Some(runs);
-        }
-        if data.format == FileFormat::BlockChecksums
-            && let Some(old) = file_runs.iter().rposition(|run| run.salt.is_none())
-        {
-            return Some(old..old + 1);
         }
     }
     let unclaimed = &file_runs[last_claimed.map_or(0, |last| last + 1)..];
@@ -229,16 +256,15 @@ fn can_shrink(runs: &[Arc<Run>], compacted_before: Revision) -> bool {
     }
 }
 
-/// A segment qualifies if it has an old format, if at least half of it is dead, or during a
-/// defragmentation if any of it is. Small segments are joined, too.
+/// A segment qualifies if at least half of it is dead, or during a defragmentation if any of it is.
+/// Small segments are joined, too.
 fn segments_to_rewrite(plan: &JobPlan, data: &EngineReader) -> Option<Range<usize>> {
     if plan.is_running(JobKind::Rewrite) {
         return None;
     }
     let files = &data.history.frozen[..data.history.segments_in_files()];
     range_worth_rewriting(files, &data.sizes, |part| {
-        data.format == FileFormat::BlockChecksums && part.segment.salt.is_none()
-            || part.dead_bytes() >= part.bytes_without_dead()
+        part.dead_bytes() >= part.bytes_without_dead()
             || part.dead_bytes() > 0 && plan.is_defragmenting_file(&part.segment.blob)
     })
 }

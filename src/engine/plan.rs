@@ -4,6 +4,7 @@
 //! can change the bitmap of any segment, so it excludes rewrites and checkpoints. A spill or a
 //! merge in memory takes the place of a checkpoint.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
@@ -64,6 +65,10 @@ pub(crate) struct JobPlan {
     pub(crate) is_compaction_next: bool,
     /// Whether the spill before a merge for range reads has begun, and no merge since.
     pub(crate) has_spilled_for_merge: bool,
+    /// The running jobs that only make reads faster. If one finds no space, it is simply dropped.
+    pub(crate) optional_jobs: BTreeSet<u64>,
+    /// The numbers of the files whose conversion has begun. One that fails waits for the next start.
+    pub(crate) tried_conversions: BTreeSet<u64>,
     pub(crate) unwritten_bytes: u64,
     pub(crate) flushing_bytes: u64,
     pub(crate) spilled_bytes: u64,

@@ -112,19 +112,23 @@ impl Engine {
                 self.plan.has_spilled_for_merge = true;
                 Some(self.begin_spill())
             }
-            NextJob::Rewrite { segments } => {
-                RarePath::Rewrite.mark_test_coverage();
-                let parts = &self.data.history.frozen[segments];
-                let output = OutputFile::from_segments(
-                    self.plan.allocate_file_number(),
-                    parts,
-                    self.data.format,
-                );
-                Some(self.plan.register_job(
-                    JobKind::Rewrite,
-                    JobWork::MergeOrRewrite(output),
-                    self.data.sizes,
-                ))
+            NextJob::MergeForReads { role, runs } => {
+                for run in &self.data.index(role).0.runs[runs.clone()] {
+                    run.wasted_steps.store(0, Relaxed);
+                }
+                Some(self.begin_optional(|engine| engine.begin_merge(role, runs)))
+            }
+            NextJob::Rewrite { segments } => Some(self.begin_rewrite(segments)),
+            NextJob::Convert { role, position } => {
+                let blob = match role {
+                    FileRole::History => &self.data.history.frozen[position].segment.blob,
+                    _ => &self.data.index(role).0.runs[position].blob,
+                };
+                self.plan.tried_conversions.extend(blob.file_id().map(|file| file.number));
+                Some(self.begin_optional(|engine| match role {
+                    FileRole::History => engine.begin_rewrite(position..position + 1),
+                    _ => engine.begin_merge(role, position..position + 1),
+                }))
             }
             NextJob::CommitDefragmentation => {
                 RarePath::DefragmentationCommit.mark_test_coverage();
@@ -157,6 +161,20 @@ impl Engine {
             .into_iter()
             .find_map(|role| Some((role, runs_to_merge(&self.plan, &self.data, role, false)?)))?;
         Some(self.begin_merge(role, runs))
+    }
+
+    fn begin_optional(&mut self, begin: impl FnOnce(&mut Self) -> EngineJob) -> EngineJob {
+        let job = begin(self);
+        self.plan.optional_jobs.insert(job.number);
+        job
+    }
+
+    fn begin_rewrite(&mut self, segments: std::ops::Range<usize>) -> EngineJob {
+        RarePath::Rewrite.mark_test_coverage();
+        let parts = &self.data.history.frozen[segments];
+        let output =
+            OutputFile::from_segments(self.plan.allocate_file_number(), parts, self.data.format);
+        self.plan.register_job(JobKind::Rewrite, JobWork::MergeOrRewrite(output), self.data.sizes)
     }
 
     fn begin_spill(&mut self) -> EngineJob {
@@ -279,7 +297,11 @@ impl Engine {
         }
         self.update_file_totals();
         self.debug_check_files();
-        result.map(|()| statistics)
+        let is_optional = self.plan.optional_jobs.remove(&number);
+        match result {
+            Err(EngineError::Full { .. }) if is_optional => Ok(statistics),
+            result => result.map(|()| statistics),
+        }
     }
 
     fn debug_check_files(&self) {

@@ -100,7 +100,9 @@ impl<'a> RunCursor<'a> {
             if !is_inside(&self.parent, children) {
                 return self.seek(key, id);
             }
-            self.leaf = run.node(self.parent.child_offset(children - 1)?)?;
+            let offset = self.parent.child_offset(children - 1)?;
+            run.prefetch_slots(offset);
+            self.leaf = run.node(offset)?;
             self.next_node_offset = self.leaf.end_offset();
             self.entry_index = self.leaf.count_before(key, id)?;
         }

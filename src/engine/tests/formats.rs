@@ -166,3 +166,18 @@ fn files_keep_the_old_format_until_the_new_one_is_allowed_and_are_then_converted
     engine.check().unwrap();
     model.compare(&engine, random, KEYS);
 }
+
+#[test]
+fn a_conversion_that_does_not_fit_is_dropped() {
+    let disk = MemoryDisk::new(512);
+    let random = &mut Rng::with_seed(13);
+    let (mut engine, mut model) = (open_small(&disk).unwrap(), Model::default());
+    fill(&mut engine, &mut model, &disk, random);
+    let merges = AllowedJobs { merges: true, ..AllowedJobs::default() };
+    block_on(engine.run_all_jobs(&disk, merges)).unwrap();
+    disk.set_capacity(0);
+    engine.use_block_checksums();
+    block_on(engine.run_all_jobs(&disk, merges)).unwrap();
+    assert_eq!(engine.plan.tried_conversions.len() as u64, engine.statistics().files);
+    model.compare(&engine, random, KEYS);
+}

@@ -51,11 +51,8 @@ pub(crate) async fn convert<D: Disk>(
         return Err(EngineError::of(disk, "convert", CHECKPOINT_FILE)(error));
     }
     tracing::info!(needed_bytes, "converting the data of an earlier release");
-    StagedStore::build(disk, async |mut engine| {
-        engine.use_block_checksums();
-        copy_records(disk, source, engine, step_bytes).await
-    })
-    .await
+    StagedStore::build(disk, async |engine| copy_records(disk, source, engine, step_bytes).await)
+        .await
 }
 
 /// Checkpoints between the steps bound the memory.
