@@ -94,7 +94,8 @@ impl LogExecutor {
             EndRecorder::start(&self.prepared.config.state_dir(), log_end, &shared.shards.cpus);
         let hasher =
             Rc::new(Hasher::new(&shared.shards.cpus, Arc::clone(&self.prepared.restarter)));
-        let peer_service = self.peer_service(&inbox, &local_shard, &disk, &hasher, &roster);
+        let peer_service =
+            self.peer_service(&inbox, &shard_ports, &local_shard, &disk, &hasher, &roster);
         let conversion = Rc::clone(&peer_service.conversion);
         let (transport, peer_accept_tasks) = self.connect_peers(peer_service, &frontend, &driver);
         runtime::spawn_local(Rc::clone(&roster).verify_address(Rc::downgrade(&transport))).detach();
@@ -244,6 +245,7 @@ impl LogExecutor {
     fn peer_service(
         &self,
         inbox: &Rc<Inbox>,
+        ports: &Rc<[Port]>,
         local_shard: &Rc<ServerShard>,
         disk: &runtime::Disk,
         hasher: &Rc<Hasher>,
@@ -258,6 +260,7 @@ impl LogExecutor {
             shared: Arc::clone(&self.shared),
             snapshots: SnapshotReceiver::new(
                 Rc::clone(inbox),
+                Rc::clone(ports),
                 Arc::clone(&self.shared),
                 disk.clone(),
                 self.prepared.config.clone(),

@@ -26,7 +26,9 @@ use urd_member::{MemberEvent, PeerEvent, snapshots};
 use urd_peer::{PeerTransport, SnapshotError, SnapshotReader};
 use urd_runtime as runtime;
 use urd_shard::MemberShared;
+use urd_shard::mesh::ToShard;
 use urd_shard::mesh::inbox::Inbox;
+use urd_shard::mesh::port::{Port, post_to_all};
 use urd_start::repair::kept_files::save_if_in_doubt;
 use urd_start::repair::restart::Restarter;
 use urd_store::View;
@@ -40,6 +42,7 @@ const CLEANUP_INTERVAL: Duration = Duration::from_secs(1);
 /// Receives snapshots, one at a time.
 pub struct SnapshotReceiver {
     inbox: Rc<Inbox>,
+    ports: Rc<[Port]>,
     shared: Arc<MemberShared>,
     disk: runtime::Disk,
     config: Config,
@@ -62,13 +65,21 @@ pub struct SnapshotSender {
 impl SnapshotReceiver {
     pub fn new(
         inbox: Rc<Inbox>,
+        ports: Rc<[Port]>,
         shared: Arc<MemberShared>,
         disk: runtime::Disk,
         config: Config,
         conversion: Rc<ConversionState>,
     ) -> Rc<Self> {
-        let receiver =
-            Rc::new(Self { inbox, shared, disk, config, conversion, receive_lock: Mutex::new(()) });
+        let receiver = Rc::new(Self {
+            inbox,
+            ports,
+            shared,
+            disk,
+            config,
+            conversion,
+            receive_lock: Mutex::new(()),
+        });
         runtime::spawn_local(Rc::clone(&receiver).remove_received_files_at(Index(0))).detach();
         receiver
     }
@@ -96,6 +107,8 @@ impl SnapshotReceiver {
         let index = message.as_ref().map_or(0, |it| it.get_snapshot().get_metadata().index);
         runtime::spawn_local(async move {
             let receive_guard = self.receive_lock.lock().await;
+            // Shards that were spared some changes must read them before the snapshot may compact them.
+            post_to_all(&self.ports, || ToShard::Published);
             let started_at = Instant::now();
             let received = match message {
                 Err(malformed) => Err(format!("malformed announcement: {malformed}")),
