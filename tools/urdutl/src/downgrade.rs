@@ -2,12 +2,17 @@
 
 use std::io::Write;
 
+use urd_base::version::PREVIOUS_RELEASE;
+use urd_store::Store;
+
 use crate::failure::Failure;
 use crate::member::{Directories, OfflineMember};
+use crate::status::highest_cluster_version;
 
 /// Prepare a stopped member's data for the previous release of Urd
 ///
-/// The previous release reads the files as they are, so this changes nothing.
+/// The previous release reads the files as they are, so this changes nothing. It fails once the
+/// cluster version has risen beyond that release.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     #[command(flatten)]
@@ -16,8 +21,19 @@ pub(crate) struct Args {
 
 pub(crate) fn run(args: &Args, out: &mut impl Write) -> Result<(), Failure> {
     let shown_dir = args.directories.data_dir.display();
-    if OfflineMember::open(&args.directories)?.identity()?.is_none() {
+    let member = OfflineMember::open(&args.directories)?;
+    if member.identity()?.is_none() {
         return Err(Failure::Unusable(format!("{shown_dir} has no Urd member")));
+    }
+    let version = highest_cluster_version(
+        &Store::open(member.unverified_checkpoint()?)?,
+        &member.open_log()?,
+    )?;
+    if version > PREVIOUS_RELEASE {
+        return Err(Failure::Unusable(format!(
+            "{shown_dir} has cluster version {version}, which the previous release cannot open: keep \
+             this release, or restore a snapshot with that one"
+        )));
     }
     Ok(writeln!(out, "{shown_dir} needs no conversion for the previous release")?)
 }

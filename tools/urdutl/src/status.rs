@@ -63,7 +63,7 @@ pub(crate) fn run(args: &Args, format: Format, out: &mut impl Write) -> Result<(
 
 /// The highest cluster version in the store and in any entry of the log, committed or not. A
 /// release that does not support this version cannot use the data.
-fn highest_cluster_version(store: &Store, log: &OfflineLog) -> Result<Version, Failure> {
+pub(crate) fn highest_cluster_version(store: &Store, log: &OfflineLog) -> Result<Version, Failure> {
     let entries = log.entries();
     let mut highest = store.members().version();
     for_each_entry(&entries, entries.first(), entries.last(), |entry| {

@@ -325,7 +325,7 @@ fn status_has_the_cluster_version_before_the_first_checkpoint() {
 }
 
 #[tokio::test]
-async fn a_downgrade_to_the_previous_release_changes_nothing() {
+async fn a_downgrade_is_refused_once_the_cluster_version_has_risen() {
     if only_urd("its directory is its own") {
         return;
     }
@@ -335,8 +335,8 @@ async fn a_downgrade_to_the_previous_release_changes_nothing() {
     let data = server.data_directory();
     let before = files(server.data_directory());
     let printed = urdutl(&["downgrade"], data);
-    assert_eq!(printed.code, Some(0), "{}", printed.stderr);
-    assert!(printed.stdout.contains("needs no conversion"), "{}", printed.stdout);
+    assert_ne!(printed.code, Some(0));
+    assert!(printed.stderr.contains("the previous release cannot open"), "{}", printed.stderr);
     assert!(files(data) == before, "nothing was changed");
 }
 
