@@ -20,7 +20,7 @@ use std::rc::Rc;
 use prost::Message;
 use urd_base::error::Unavailable;
 use urd_base::ids::MemberId;
-use urd_base::limits::DISK_RESERVE_BYTES_MAX;
+use urd_base::limits::{DISK_RESERVE_BYTES_MAX, TOMBSTONE_BYTES};
 use urd_proto::etcdserverpb::alarm_request::AlarmAction;
 use urd_proto::etcdserverpb::request_op::Request;
 use urd_proto::etcdserverpb::{
@@ -38,10 +38,6 @@ use crate::node::{LogAccess, StateAccess};
 /// value.
 const KEY_COST: u64 = 256;
 pub const LEASE_COST: u64 = 64;
-/// A deleted key takes twice its length, and about this much more, until it is compacted.
-const TOMBSTONE_BYTES: u64 = 50;
-/// A deletion of this size is accepted on any disk.
-const SMALL_DELETION_BYTES: u64 = 4 << 20;
 
 pub fn put_cost(request: &PutRequest) -> u64 {
     KEY_COST + (request.key.len() + request.value.len()) as u64
@@ -145,16 +141,14 @@ pub fn txn_deletion_bytes(view: &View, request: &TxnRequest) -> u64 {
     branch_bytes(&request.success).max(branch_bytes(&request.failure))
 }
 
-/// On full disks, fails if a request's deletions take more than a third of the reserve. The rest is
-/// for the log, and for the merges that free their space.
+/// On full disks, fails if a request's deletions take more than half of the largest reserve. The rest
+/// is for the log, and for the merges that free their space.
 #[inline]
 pub fn check_deletions<N: StateAccess>(
     node: &Rc<N>,
     bytes: impl FnOnce(&View) -> u64,
 ) -> Result<(), Status> {
-    let bytes_max =
-        || (node.bytes_in_use().min(DISK_RESERVE_BYTES_MAX) / 3).max(SMALL_DELETION_BYTES);
-    if node.refuses_growth() && bytes(&node.published().view) > bytes_max() {
+    if node.refuses_growth() && bytes(&node.published().view) > DISK_RESERVE_BYTES_MAX / 2 {
         let text = "etcdserver: no space left on the member's disk for so large a deletion: delete \
                     smaller ranges, and compact after each";
         return Err(Status::new(Code::ResourceExhausted, text));

@@ -91,6 +91,8 @@ pub const CHECKPOINT_RETRY: Duration = Duration::from_secs(10);
 /// The largest reserve of disk space: enough for a checkpoint, and for the rewrite of one file of the
 /// history.
 pub const DISK_RESERVE_BYTES_MAX: u64 = 128 << 20;
+/// A deleted key takes twice its length, and about this much more, until it is compacted.
+pub const TOMBSTONE_BYTES: u64 = 50;
 
 /// Maximum TTL of a lease in seconds, as in etcd.
 pub const LEASE_TTL_MAX: i64 = 9_000_000_000;

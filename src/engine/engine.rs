@@ -320,6 +320,7 @@ impl Engine {
                 .max(plan.file_bytes + obsolete_bytes + memory_bytes),
             bytes_in_use: data.bytes_in_use(),
             records: data.history.kept_records + data.tables.live_keys,
+            key_bytes: data.history.key_bytes(),
             unwritten_bytes: plan.unwritten_bytes,
             flushing_bytes: plan.flushing_bytes,
             spilled_bytes: plan.spilled_bytes,

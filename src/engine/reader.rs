@@ -38,6 +38,8 @@ pub struct EngineStatistics {
     pub bytes_in_use: u64,
     /// The number of changes and table records that `bytes_in_use` counts.
     pub records: u64,
+    /// The length of the keys of those changes.
+    pub key_bytes: u64,
     /// Bytes of changes in memory that wait for the next checkpoint. `flushing_bytes` counts those
     /// that a checkpoint is writing.
     pub unwritten_bytes: u64,

@@ -204,13 +204,13 @@ impl DiskSpace {
         &mut self,
         world: &impl World<Disk = D>,
         disk: &D,
-        bytes_in_use: u64,
+        reserve_bytes: u64,
     ) {
-        if reserve::is_needed(bytes_in_use) && !self.is_restoring_reserve {
+        if reserve::is_needed(reserve_bytes) && !self.is_restoring_reserve {
             self.is_restoring_reserve = true;
             let disk = disk.clone();
             world.spawn(async move {
-                MemberEvent::ReserveRestored(reserve::resize(&disk, bytes_in_use).await)
+                MemberEvent::ReserveRestored(reserve::resize(&disk, reserve_bytes).await)
             });
         }
     }

@@ -7,8 +7,8 @@
 
 use std::io;
 
-use urd_base::limits::DISK_RESERVE_BYTES_MAX;
-use urd_engine::JobResult;
+use urd_base::limits::{DISK_RESERVE_BYTES_MAX, TOMBSTONE_BYTES};
+use urd_engine::{EngineStatistics, JobResult};
 use urd_wal::disk::{Disk, File};
 
 /// A start removes this file, like all others whose names begin with that of the manifest.
@@ -17,30 +17,35 @@ const RESERVE_FILE: &str = "checkpoint.reserve";
 /// little.
 const STEP_BYTES: u64 = 8 << 20;
 
-pub(super) fn is_needed(bytes_in_use: u64) -> bool {
-    bytes_in_use >= STEP_BYTES
+/// As much as the data, or else enough to delete all keys and then merge the index.
+pub(super) fn wanted_bytes(sizes: &EngineStatistics) -> u64 {
+    sizes.bytes_in_use.max(3 * sizes.key_bytes + TOMBSTONE_BYTES * sizes.records)
+}
+
+pub(super) fn is_needed(wanted_bytes: u64) -> bool {
+    wanted_bytes >= STEP_BYTES
 }
 
 /// Sizes the reserve, or removes it if `checkpoint` found no space. Fails as [`resize`] does.
 pub(super) async fn adjust(
     disk: &impl Disk,
     checkpoint: &JobResult,
-    bytes_in_use: u64,
+    wanted_bytes: u64,
 ) -> io::Result<()> {
     if checkpoint.has_found_no_space() {
         remove_reserve(disk).await;
         return Err(io::ErrorKind::StorageFull.into());
     }
-    resize(disk, bytes_in_use).await
+    resize(disk, wanted_bytes).await
 }
 
 /// Fails if the store needs a reserve, and the disk has no space for it.
-pub(super) async fn resize(disk: &impl Disk, bytes_in_use: u64) -> io::Result<()> {
-    if !is_needed(bytes_in_use) {
+pub(super) async fn resize(disk: &impl Disk, wanted_bytes: u64) -> io::Result<()> {
+    if !is_needed(wanted_bytes) {
         remove_reserve(disk).await;
         return Ok(());
     }
-    let reserve_bytes = bytes_in_use.min(DISK_RESERVE_BYTES_MAX) / STEP_BYTES * STEP_BYTES;
+    let reserve_bytes = wanted_bytes.min(DISK_RESERVE_BYTES_MAX) / STEP_BYTES * STEP_BYTES;
     let Err(error) = allocate_reserve(disk, reserve_bytes).await else { return Ok(()) };
     remove_reserve(disk).await;
     // Other errors say nothing about space, and are reported by the next checkpoint if they last.

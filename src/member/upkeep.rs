@@ -110,7 +110,7 @@ impl<D: Disk> MemberUpkeep<D> {
         world: &impl World<Disk = D>,
         driver: &MemberDriver<D>,
     ) {
-        self.space.restore_reserve(world, &self.disk, driver.statistics().bytes_in_use);
+        self.space.restore_reserve(world, &self.disk, reserve::wanted_bytes(&driver.statistics()));
     }
 
     /// The log that is kept for lagging members gives way to anything else that needs its space.
@@ -175,7 +175,7 @@ impl<D: Disk> MemberUpkeep<D> {
                 merges: allows_merges && self.may_merge(now, &sizes),
             };
             let Some(job) = driver.next_job(allowed) else { break };
-            self.spawn_job(now, world, job, sizes.bytes_in_use);
+            self.spawn_job(now, world, job, reserve::wanted_bytes(&sizes));
         }
         let waits_for_watchers = pending_compaction != allowed_compaction;
         RarePath::CompactionWaitsForWatchers.mark_test_coverage_if(waits_for_watchers);
@@ -198,7 +198,7 @@ impl<D: Disk> MemberUpkeep<D> {
         };
         let runs_max = if self.may_merge(now, &sizes) { bounds.runs } else { u64::MAX };
         while let Some(job) = driver.next_job_within_entry(spill_bytes, runs_max) {
-            self.spawn_job(now, world, job, sizes.bytes_in_use);
+            self.spawn_job(now, world, job, reserve::wanted_bytes(&sizes));
         }
     }
 
@@ -207,7 +207,7 @@ impl<D: Disk> MemberUpkeep<D> {
         now: Instant,
         world: &impl World<Disk = D>,
         job: EngineJob,
-        bytes_in_use: u64,
+        reserve_bytes: u64,
     ) {
         let disk = self.disk.clone();
         match job.kind() {
@@ -216,7 +216,7 @@ impl<D: Disk> MemberUpkeep<D> {
                 self.checkpoints.begin(now);
                 world.spawn(async move {
                     let result = Box::new(job.run(&disk).await);
-                    let reserve = reserve::adjust(&disk, &result, bytes_in_use).await;
+                    let reserve = reserve::adjust(&disk, &result, reserve_bytes).await;
                     MemberEvent::CheckpointDone { done: result, reserve }
                 });
                 return;
@@ -228,7 +228,7 @@ impl<D: Disk> MemberUpkeep<D> {
                         return MemberEvent::JobDone(done);
                     }
                     // It does the work of a checkpoint, so it gets the reserve too.
-                    let reserve = reserve::adjust(&disk, &done, bytes_in_use).await;
+                    let reserve = reserve::adjust(&disk, &done, reserve_bytes).await;
                     MemberEvent::CheckpointDone { done, reserve }
                 });
                 return;
