@@ -103,7 +103,7 @@ impl Pool {
         match kind {
             Kind::Connections => beside(Kind::Lasting),
             Kind::Lasting => beside(Kind::Connections),
-            Kind::Requests => self.for_calls() / 2,
+            Kind::Requests => (self.for_calls() / 2).max(self.assured_requests()),
             Kind::Buffers => self.for_calls() / 4,
             Kind::Work => {
                 let others = self.used(Kind::Requests) + self.used(Kind::Buffers);
@@ -114,8 +114,17 @@ impl Pool {
 
     /// The largest grant that is worth waiting for.
     pub fn grant_bytes_max(&self, kind: Kind) -> usize {
-        // The configuration limits the size of requests, and the largest one must pass.
-        self.for_calls() / 16 * if kind == Kind::Requests { 12 } else { 7 }
+        match kind {
+            // The configuration limits the size of requests, and the largest one must pass.
+            Kind::Requests => self.for_calls() / 16 * 12,
+            _ => self.work_bytes_max(0),
+        }
+    }
+
+    /// The most work that a call can get while its request has a grant of `request_bytes`.
+    pub fn work_bytes_max(&self, request_bytes: usize) -> usize {
+        let unavailable = request_bytes.max(self.assured_requests()) + 2 * self.cushion();
+        (self.for_calls() / 16 * 7).min(self.for_calls().saturating_sub(unavailable))
     }
 
     /// Lets a call keep `kept` bytes of work while it waits for `needed`, if those fit beside what the
@@ -127,7 +136,8 @@ impl Pool {
         needed: usize,
     ) -> Result<(Kept<'_>, usize), NoRetry> {
         // What the rule grants of the half that requests leave.
-        let bytes_max = self.for_calls() / 8 * 3;
+        let bytes_max =
+            (self.for_calls() / 8 * 3).min(self.work_bytes_max(self.room(Kind::Requests)));
         if needed > bytes_max {
             return Err(NoRetry::TooLarge);
         }
@@ -136,7 +146,32 @@ impl Pool {
         others.map(|others| (Kept(self, kept), bytes_max - others)).map_err(|_| NoRetry::Crowded)
     }
 
-    /// The last bytes of the pool, which are kept for bytes that exist already, and for a few requests.
+    /// Requests can always get this much. Otherwise the bytes that have arrived of them could fill the
+    /// pool, and only serving them frees those. At the lowest memory limit, it holds a request of the
+    /// default size limit.
+    #[inline]
+    fn assured_requests(&self) -> usize {
+        self.capacity / 8
+    }
+
+    #[inline]
+    fn left_for_requests(&self) -> usize {
+        self.assured_requests().saturating_sub(self.used(Kind::Requests))
+    }
+
+    /// What no grant takes, unless it is for a request or for bytes that exist.
+    #[inline]
+    fn kept_free(&self) -> usize {
+        self.left_for_requests() + self.cushion()
+    }
+
+    /// Whether buffers have reached the cushion, so that a connection which has none should not read.
+    #[inline]
+    pub fn is_flooded(&self) -> bool {
+        self.used(Kind::Buffers) > self.cushion() && self.total() + self.kept_free() > self.capacity
+    }
+
+    /// The last bytes of the pool, which are kept for bytes that exist already.
     #[inline]
     fn cushion(&self) -> usize {
         self.capacity / 32
@@ -148,11 +183,13 @@ impl Pool {
         // The rooms overlap, because they shrink as connections come. So the rule holds for the
         // whole pool as well.
         let left_in_pool = match (claim, kind) {
-            (Claim::Existing, _) => left.clamp(self.cushion() / 4, self.cushion()),
-            // Bytes that have arrived can fill the pool, and only their requests free them.
-            (_, Kind::Requests) if self.used(kind) + bytes <= self.cushion() / 4 => 0,
-            (_, Kind::Connections | Kind::Lasting) => self.cushion() + left.min(self.capacity / 8),
-            (_, _) => self.cushion() + left.min(self.cushion() / 2),
+            (_, Kind::Requests) if self.used(kind) + bytes <= self.assured_requests() => 0,
+            (_, Kind::Requests) => self.cushion() + left.min(self.cushion() / 2),
+            (Claim::Existing, _) => self.left_for_requests() + left.min(self.cushion()),
+            (_, Kind::Connections | Kind::Lasting) => {
+                self.kept_free() + left.min(self.capacity / 16)
+            }
+            (_, _) => self.kept_free() + left.min(self.cushion() / 2),
         };
         let fits_pool = self.total() + bytes + left_in_pool <= self.capacity;
         if claim == Claim::Existing {
@@ -171,15 +208,17 @@ impl Pool {
     pub(super) fn available_in(&self, room: usize, kind: Kind, held: usize) -> usize {
         let free = room.saturating_sub(self.used(kind));
         let in_proportion = free.saturating_sub(LEFT_PER_HELD * held) / (LEFT_PER_HELD + 1);
-        let in_pool = self.capacity.saturating_sub(self.total() + 2 * self.cushion());
+        let in_pool =
+            self.capacity.saturating_sub(self.total() + self.kept_free() + self.cushion());
         in_proportion.max(free.saturating_sub(room / 4)).min(in_pool)
     }
 
     /// Whether there is memory for a new connection of `bytes` bytes. A probe may exceed the room a
     /// little, so that it still works when clients wait.
     pub fn admits_connection(&self, bytes: usize, is_probe: bool) -> bool {
-        let (room, cushion) = (self.room(Kind::Connections), self.cushion());
-        let (room, left) = if is_probe { (room + room / 8, cushion / 2) } else { (room, cushion) };
+        let (room, kept_free) = (self.room(Kind::Connections), self.kept_free());
+        let (room, left) =
+            if is_probe { (room + room / 8, kept_free / 2) } else { (room, kept_free) };
         self.used(Kind::Connections) + bytes <= room && self.total() + bytes + left <= self.capacity
     }
 
@@ -241,10 +280,10 @@ impl Pool {
         if self.waiter_count.load(Relaxed) == 0 { 0 } else { self.waiters().of(kind).count() }
     }
 
-    /// Whether connections wait to receive, although no request is being received or served. If that
-    /// lasts, they wait for each other's buffers.
+    /// Whether connections wait to receive, although no call is under way that could free memory. If
+    /// that lasts, they wait for each other's buffers, which takes requests above the assured size.
     pub fn is_jammed(&self) -> bool {
-        self.used(Kind::Requests) == 0
+        self.used(Kind::Requests) + self.used(Kind::Work) == 0
             && self.waiting(Kind::Requests) + self.waiting(Kind::Buffers) > 0
     }
 

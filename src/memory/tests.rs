@@ -75,9 +75,11 @@ fn bytes_that_have_arrived_cannot_keep_their_own_requests_waiting() {
     let cover = || Some(Account::new(&pool, 0).cover(Kind::Buffers, 4 * KIB));
     let arrived: Vec<_> = std::iter::from_fn(cover).take_while(|it| it.bytes() > 0).collect();
     let account = Account::new(&pool, 0);
-    assert!(account.try_take(Kind::Requests, 128 * KIB).is_some());
+    let slow_upload = account.try_take(Kind::Requests, 3 * MIB).unwrap();
+    assert!(pool.is_flooded() && Account::new(&pool, 0).try_take(Kind::Requests, MIB).is_some());
+    drop(slow_upload);
 
-    let mut large = Task::new(&account, Kind::Requests, 3 * MIB);
+    let mut large = Task::new(&account, Kind::Requests, 20 * MIB);
     assert!(!large.is_granted() && pool.is_jammed());
     let start = Instant::now();
     (0..STALL_TICKS).for_each(|tick| pool.tick(start + tick * TICK, TICK));

@@ -16,7 +16,7 @@ const READ_BYTES: usize = 8 * 1024;
 
 /// Twice the request's size, because most are copied once, for example into a batch for raft. The
 /// largest request that the configuration allows must pass at any memory limit.
-fn reservation_bytes(account: &Account, request_bytes: usize) -> usize {
+pub fn reservation_bytes(account: &Account, request_bytes: usize) -> usize {
     (2 * request_bytes).min(account.pool().grant_bytes_max(Kind::Requests) / 16 * 15)
 }
 

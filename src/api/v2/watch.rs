@@ -12,6 +12,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
+use urd_base::error::Unavailable;
 use urd_memory::{Account, Grant, Kind};
 use urd_rpc::body::BodyPieces;
 use urd_store::v2::{EventSearch, Interest, V2Error, V2Path};
@@ -20,7 +21,7 @@ use super::guard::Admission;
 use super::hub::MissedSince;
 use super::json;
 use super::parameters::KeyParameters;
-use super::refusal::v2_fail_if_damaged;
+use super::refusal::{internal_error, v2_fail_if_damaged};
 use crate::node::{StateAccess, Tasks, WatchAccess, fail_if_damaged};
 
 /// Most events of the v2 history that a watch searches before it yields to other tasks.
@@ -70,8 +71,14 @@ impl<N: Tasks + WatchAccess> V2WatchBody<N> {
         admission: Admission,
     ) -> Result<Self, V2Error> {
         let store_index = node.published().view.v2_index();
+        let Some(state_grant) =
+            account.try_take(Kind::Lasting, WATCH_BYTES + 3 * path.as_str().len())
+        else {
+            account.pool().count_refusal();
+            return Err(internal_error(Unavailable::TooManyRequests));
+        };
         let mut watch = Self {
-            _state_grant: account.cover(Kind::Lasting, WATCH_BYTES + 3 * path.as_str().len()),
+            _state_grant: state_grant,
             node: Rc::clone(node),
             // As in etcd, hidden nodes (names that begin with `_`) match among past events.
             // `register` excludes them from new ones.

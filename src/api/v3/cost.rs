@@ -13,6 +13,7 @@ use urd_memory::{Grant, Kind};
 use urd_proto::etcdserverpb::TxnRequest;
 use urd_proto::etcdserverpb::request_op::Request;
 use urd_proto::txn::{self, Census};
+use urd_rpc::arrival::reservation_bytes;
 use urd_rpc::call::Call;
 use urd_rpc::layer::{CallStep, Layer};
 use urd_rpc::method::Method;
@@ -89,16 +90,19 @@ fn take_or_wait<N: Tasks>(
     serve: impl Serve<N>,
 ) -> Option<Call> {
     let (account, bytes) = (call.reply.account(), items * OPERATION_BYTES);
-    let items_max = account.pool().grant_bytes_max(Kind::Work) / OPERATION_BYTES;
-    if items <= items_max
-        && let Some(grant) = account.try_take(Kind::Work, bytes)
-    {
+    let request_bytes = reservation_bytes(&account, call.message.len());
+    let items_max = account.pool().work_bytes_max(request_bytes) / OPERATION_BYTES;
+    let too_many = move || too_many_items(items, items_max, "the member's --memory-limit");
+    if items > items_max {
+        call.reply.fail(too_many());
+        return None;
+    }
+    if let Some(grant) = account.try_take(Kind::Work, bytes) {
         call.reply = Decoded(Some(grant)).wrap(call.reply);
         return Some(call);
     }
     node.spawn_with(|node| async move {
-        let too_many = |_| too_many_items(items, items_max, "the member's --memory-limit");
-        let taking = async { account.take(Kind::Work, bytes).await.map_err(too_many) };
+        let taking = async { account.take(Kind::Work, bytes).await.map_err(|_| too_many()) };
         match unless_cancelled(&*call.reply, taking).await {
             Ok(grant) => {
                 call.reply = Decoded(Some(grant)).wrap(call.reply);

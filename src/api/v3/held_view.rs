@@ -40,7 +40,7 @@ pub(super) struct HeldView {
     change_bytes: usize,
     /// For those changes, once a checkpoint would have freed them.
     shared_pin: Option<Rc<RefCell<Grant>>>,
-    /// The same, if the response has got it in advance. Beside a shared one it has a single byte, so
+    /// The same, if the response has got it in advance. Beside a shared one it has at least a byte, so
     /// that the reaper knows this response for a holder.
     pin: Grant,
     has_moved: bool,
@@ -101,17 +101,25 @@ impl HeldView {
             && self.pinned_bytes() < self.change_bytes
         {
             RarePath::ViewPinned.mark_test_coverage();
-            let state = node.state();
-            let shared = state.slow_readers.pin_of(self.checkpoint, &state.account);
-            let bytes = self.change_bytes.max(shared.borrow().bytes());
-            if !(self.pin.try_resize(1) && shared.borrow_mut().try_resize(bytes)) {
-                self.pin.shrink_to(0);
+            if !self.try_share_pin(node, 1) {
                 self.account().pool().count_refusal();
                 return Err(ViewLost);
             }
-            self.shared_pin = Some(shared);
         }
         Ok(())
+    }
+
+    /// Takes part in the grant for the view's changes, and keeps `own_bytes` besides.
+    pub(super) fn try_share_pin(&mut self, node: &impl Tasks, own_bytes: usize) -> bool {
+        let state = node.state();
+        let shared = state.slow_readers.pin_of(self.checkpoint, &state.account);
+        let bytes = self.change_bytes.max(shared.borrow().bytes());
+        let is_granted = self.pin.try_resize(own_bytes) && shared.borrow_mut().try_resize(bytes);
+        if !is_granted {
+            self.pin.shrink_to(0);
+        }
+        self.shared_pin = is_granted.then_some(shared);
+        is_granted
     }
 
     /// Waits for `ready`. `None` if it is time to [renew](Self::renew) first. A view that cannot move

@@ -16,7 +16,7 @@ use urd_base::io_scheduler::copy_step;
 use urd_base::progress::{OperationKind, Tracker};
 use urd_base::race::after;
 use urd_formats::etcd::export::{EtcdExport, ExportPlan};
-use urd_memory::{Grant, Kind};
+use urd_memory::{Account, Kind};
 use urd_proto::etcdserverpb::{ResponseHeader, SnapshotRequest, SnapshotResponse};
 use urd_rpc::encoded::Encoded;
 use urd_rpc::fair::Share;
@@ -68,25 +68,32 @@ pub(super) fn snapshot<N: MaintenanceAccess + LeaderAccess>(
             Err(status) => return reply.fail(status),
         };
         let share = reply.scheduler_share();
-        let mut grant = reply.account().grant(Kind::Work);
-        let room = after(wait_for_memory(&*node, &mut grant), Ok(()));
-        if let Err(status) = unless_cancelled(&*reply, room).await {
-            return reply.fail(status);
-        }
+        let account = reply.account();
+        let pinning = async { Ok(pin_newest_view(&*node, &account).await) };
+        let held_view = match unless_cancelled(&*reply, pinning).await {
+            Ok(held_view) => held_view,
+            Err(status) => return reply.fail(status),
+        };
         // The box keeps the calls that wait small.
-        Box::pin(download(&node, &share, grant, freshness, needs_leader, reply)).await;
+        Box::pin(download(&node, &share, held_view, freshness, needs_leader, reply)).await;
     });
 }
 
-/// Returns when `grant` is enough for a download of the newest view.
-async fn wait_for_memory(node: &impl Tasks, grant: &mut Grant) {
+/// Waits for the memory of a download. If there is no room for the grant that it shares with other
+/// responses, it waits for one of its own.
+async fn pin_newest_view(node: &impl Tasks, account: &Account) -> HeldView {
+    let mut shared = HeldView::new(node, account);
+    if shared.try_share_pin(node, DOWNLOAD_BYTES) {
+        return shared;
+    }
+    let mut grant = account.grant(Kind::Work);
     loop {
         // The store's changes have their own part of the memory limit, so a backup never fails for
         // their size.
         let bytes_max = grant.account().pool().grant_bytes_max(Kind::Work) / 8 * 7;
         let bytes = (DOWNLOAD_BYTES + change_bytes(&node.published())).min(bytes_max);
         if grant.try_resize(bytes) {
-            return;
+            return HeldView::with_pin(node, grant);
         }
         grant.shrink_to(0);
         grant.resize((2 * bytes).min(bytes_max)).await.ok();
@@ -96,7 +103,7 @@ async fn wait_for_memory(node: &impl Tasks, grant: &mut Grant) {
 async fn download<N: MaintenanceAccess>(
     node: &Rc<N>,
     share: &Share,
-    grant: Grant,
+    mut held_view: HeldView,
     freshness: Freshness,
     has_header: bool,
     reply: Box<dyn Reply>,
@@ -119,7 +126,6 @@ async fn download<N: MaintenanceAccess>(
     let metrics_guard =
         SnapshotInProgress { node: Rc::clone(node), snapshot_id: node.upkeep().snapshot_begun() };
     let node = &*metrics_guard.node;
-    let mut held_view = HeldView::with_pin(node, grant);
     let tracker = node.upkeep().operations().begin(OperationKind::Backup);
     let plan = ExportPlan::new(view);
     let export = match measure(node, plan, &*reply).await {

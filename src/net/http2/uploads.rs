@@ -279,8 +279,13 @@ impl Session {
     /// has taken enough of them, or when others free buffers.
     #[inline]
     pub(super) fn must_pause_for_uploads(&self) -> bool {
-        self.bounds.allowance.bytes < FLOOR_BYTES
-            && self.unreserved_bytes() + self.incoming.partial_frame_bytes() > FLOOR_BYTES
+        let buffered_bytes = self.unreserved_bytes() + self.incoming.partial_frame_bytes();
+        // Even the first read may need more than the floor, for its streams and for TLS.
+        let must_not_begin =
+            || !self.account.holds_memory_for_calls() && self.account.pool().is_flooded();
+        self.bounds.allowance.bytes <= FLOOR_BYTES
             && self.uploads.arriving_bytes == 0
+            && (self.bounds.allowance.bytes < FLOOR_BYTES && buffered_bytes > FLOOR_BYTES
+                || must_not_begin())
     }
 }

@@ -10,8 +10,10 @@ use fastrand::Rng;
 use futures_lite::FutureExt;
 use http::Method;
 use serde_json::{Value, json};
+use urd_api::node::StateAccess;
 use urd_api::node::Tasks;
 use urd_api::shard::Shard;
+use urd_memory::Kind;
 use urd_rpc::Body;
 use urd_store::View;
 use urd_store::v2::{EventAction, EventNode, V2Event};
@@ -78,7 +80,8 @@ impl V2Read {
             Body::Pieces(mut pieces) => {
                 let timeout = async {
                     shard.sleep(patience).await;
-                    Some("null".into())
+                    // A long event may still wait for memory.
+                    (shard.state().account.pool().waiting(Kind::Work) == 0).then(|| "null".into())
                 };
                 poll_fn(|context| pieces.poll_piece(context)).or(timeout).await?
             }
