@@ -106,7 +106,8 @@ impl Pool {
             Kind::Requests => (self.for_calls() / 2).max(self.assured_requests()),
             Kind::Buffers => self.for_calls() / 4,
             Kind::Work => {
-                let others = self.used(Kind::Requests) + self.used(Kind::Buffers);
+                let requests = self.used(Kind::Requests).max(self.assured_requests());
+                let others = requests + self.used(Kind::Buffers);
                 self.for_calls().saturating_sub(others)
             }
         }

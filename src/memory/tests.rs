@@ -105,7 +105,7 @@ fn one_connection_leaves_a_quarter() {
     let greedy = Account::new(&pool, 0);
     let _grants: Vec<_> =
         std::iter::from_fn(|| greedy.for_call().try_take(Kind::Work, KIB)).collect();
-    assert_eq!(pool.used(Kind::Work) / MIB, 42);
+    assert_eq!(pool.used(Kind::Work) / MIB, 36);
 }
 
 #[test]
@@ -142,7 +142,7 @@ fn the_floor_is_always_granted_and_touches_nothing() {
 fn existing_bytes_that_exceed_the_pool_overdraw_the_larger_holder() {
     let pool = pool();
     let [greedy, modest] = [(); 2].map(|()| Account::new(&pool, 0));
-    let _held = greedy.cover(Kind::Buffers, 50 * MIB);
+    let _held = greedy.cover(Kind::Buffers, 43 * MIB);
     assert!(!greedy.is_overdrawn());
     let _more = (greedy.cover(Kind::Buffers, 5 * MIB), modest.cover(Kind::Buffers, MIB));
     assert!(greedy.is_overdrawn() && !modest.is_overdrawn());
