@@ -89,9 +89,16 @@ impl Grant {
     /// pool itself is exhausted, the account becomes [overdrawn](Account::is_overdrawn).
     #[inline]
     pub fn cover(&mut self, bytes: usize) {
-        if !self.resize_as(bytes, Claim::Existing) {
+        if !self.try_cover(bytes) {
             self.account.mark_overdrawn();
         }
+    }
+
+    /// Like [`Grant::cover`], for a caller that frees the bytes itself if the pool is exhausted.
+    #[inline]
+    #[must_use]
+    pub fn try_cover(&mut self, bytes: usize) -> bool {
+        self.resize_as(bytes, Claim::Existing)
     }
 
     #[inline]

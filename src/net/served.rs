@@ -139,6 +139,12 @@ impl<S: Service> ServedConnection<S> {
             Body::Whole(bytes) => bytes,
             Body::Pieces(_) => Bytes::new(),
         });
+        if request.uri().path() == "/metrics"
+            && let Some(mut response) = self.scrape(client, &request).await
+        {
+            response.headers_mut().extend(cors_headers);
+            return response;
+        }
         let mut response = service.http(*scope, client, request).await;
         if is_for_gateway
             && *scope == Scope::NotReady
@@ -152,6 +158,27 @@ impl<S: Service> ServedConnection<S> {
         }
         response.headers_mut().extend(cors_headers);
         response.map(|body| cover(client, body))
+    }
+
+    /// The metrics matter most when the pool is exhausted. A scrape then waits for memory and starts
+    /// again, instead of overdrawing its account. `None` if waiting cannot help.
+    async fn scrape(
+        &self,
+        client: &Rc<ClientInfo>,
+        request: &Request<Bytes>,
+    ) -> Option<Response<Body>> {
+        let mut grant = client.account.grant(Kind::Work);
+        loop {
+            let response = self.service.http(self.scope, client, request.clone()).await;
+            let (head, body) = response.into_parts();
+            let Body::Whole(text) = body else { return Some(Response::from_parts(head, body)) };
+            let bytes = text.len();
+            if grant.try_cover(bytes) {
+                return Some(Response::from_parts(head, Body::Whole(grant.attach(text))));
+            }
+            drop(text);
+            grant.resize_for_retry(0, bytes).await.ok()?;
+        }
     }
 }
 

@@ -207,6 +207,23 @@ fn large_requests_over_http1_wait_for_each_other() {
 }
 
 #[test]
+fn a_scrape_waits_while_the_pool_is_exhausted() {
+    with_server(patient(), async |server| {
+        let mut raw = server.raw().await;
+        until(|| server.connections.count() == 1).await;
+        let pool = server.memory();
+        let has_room = || pool.total() + POOL_BYTES / 8 + METRICS_BYTES < POOL_BYTES;
+        let cover = || Account::new(pool, 0).cover(Kind::Buffers, 2048);
+        let flood: Vec<Grant> = std::iter::from_fn(|| has_room().then(cover)).collect();
+        write(&mut raw, b"GET /metrics HTTP/1.1\r\nconnection: close\r\n\r\n").await;
+        until(|| pool.waiting(Kind::Work) == 1).await;
+        drop(flood);
+        assert!(read_all(&mut raw).await.ends_with(&vec![b'#'; METRICS_BYTES]));
+        assert_eq!(pool.refusals(), 0);
+    });
+}
+
+#[test]
 fn large_websocket_messages_wait_for_each_other() {
     with_server(patient(), async |server| {
         server.toy.has_gateway.set(true);

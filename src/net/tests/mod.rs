@@ -102,6 +102,9 @@ impl Service for Toy {
         if request.uri().path() == "/connection" {
             return Response::new(Body::Whole(client.connection.to_string().into()));
         }
+        if request.uri().path() == "/metrics" {
+            return Response::new(Body::Whole(vec![b'#'; METRICS_BYTES].into()));
+        }
         if request.uri().path() == "/wait" {
             until(|| self.http_released.get()).await;
         }
@@ -117,6 +120,8 @@ impl Service for Toy {
         Response::new(Body::Whole(Bytes::from(text)))
     }
 }
+
+const METRICS_BYTES: usize = 300_000;
 
 /// An endless body with [`Toy::pieces`] pieces so far.
 struct ToyPieces {
