@@ -151,12 +151,12 @@ fn finds(canary: Canary, first: u64) {
 
 #[test]
 fn finds_an_acknowledgement_before_its_write_is_durable() {
-    finds(Canary::AckBeforeDurable, 7);
+    finds(Canary::AckBeforeDurable, 1);
 }
 
 #[test]
 fn finds_a_read_context_that_is_used_again() {
-    finds(Canary::ReuseReadContext, 30);
+    finds(Canary::ReuseReadContext, 12);
 }
 
 #[test]
@@ -166,7 +166,7 @@ fn finds_a_vote_that_is_lost() {
 
 #[test]
 fn finds_a_repaired_member_that_votes_too_early() {
-    finds(Canary::VoteTooEarly, 6);
+    finds(Canary::VoteTooEarly, 3);
 }
 
 #[test]
@@ -176,7 +176,7 @@ fn finds_a_vote_on_suspicion() {
 
 #[test]
 fn finds_a_read_at_a_deposed_leader() {
-    finds(Canary::ReadAtDeposedLeader, 15);
+    finds(Canary::ReadAtDeposedLeader, 2);
 }
 
 #[test]
@@ -208,7 +208,7 @@ fn running_members_find_their_damage_and_repair_it() {
 
 #[test]
 fn finds_an_entry_that_is_applied_twice() {
-    finds(Canary::ApplyTwice, 17);
+    finds(Canary::ApplyTwice, 3);
 }
 
 #[test]
@@ -233,7 +233,7 @@ fn finds_a_lease_whose_time_runs_while_nobody_can_renew_it() {
 
 #[test]
 fn finds_what_is_carried_out_though_it_was_refused() {
-    finds(Canary::CarryOutRefused, 1);
+    finds(Canary::CarryOutRefused, 4);
 }
 
 #[test]
@@ -296,17 +296,17 @@ fn standbys_meet_every_event() {
 
 #[test]
 fn finds_two_standbys_that_both_take_over() {
-    finds(Canary::IgnoreOtherSwitch, 0);
+    finds(Canary::IgnoreOtherSwitch, 1);
 }
 
 #[test]
 fn finds_a_standby_that_mixes_two_histories() {
-    finds(Canary::SkipSamples, 0);
+    finds(Canary::SkipSamples, 1);
 }
 
 #[test]
 fn finds_an_older_download_that_replaces_a_newer_copy() {
-    finds(Canary::StaleDownload, 14);
+    finds(Canary::StaleDownload, 44);
 }
 
 #[test]
@@ -316,5 +316,5 @@ fn finds_a_lease_that_expires_at_a_stopped_source() {
 
 #[test]
 fn finds_a_lock_with_a_holder_in_each_cluster() {
-    finds(Canary::ReleaseHeldLeases, 45);
+    finds(Canary::ReleaseHeldLeases, 17);
 }
