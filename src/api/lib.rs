@@ -3,8 +3,8 @@
 //! - [`v3`] has the gRPC services, [`v2`] the older API, and [`http`] the other pages.
 //! - `profile` has the CPU profiles, and [`busiest`] samples the requests for `urdctl top`.
 //! - [`auth`] has passwords and tokens, and [`migration`] the state of a live migration.
-//! - [`quota`] is the space quota. [`memory`] and `workspace` count what the services hold, and
-//!   [`fair_queue`] orders the requests that wait for memory or for bcrypt.
+//! - [`quota`] is the space quota, and [`fair_queue`] orders the requests that wait for bcrypt or
+//!   for a signature.
 //! - [`shard`] batches the services' requests to the member, and passes on its responses.
 //!
 //! Requests arrive through [`rpc`](urd_rpc), and [`node`] is the interface to the member. The scope

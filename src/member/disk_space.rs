@@ -6,7 +6,7 @@
 //! *reclaims* space: writes wait while a few checkpoints trim the log and delete replaced files.
 //!
 //! Only if the shortage outlasts those is the disk full, which the member reports (`/readyz`,
-//! `/metrics`, its own log). Reads continue. The [reserve](crate::reserve) lets deletions go on.
+//! `/metrics`, its own log). Reads continue. The [reserve] lets deletions go on.
 //! Once the last segment is full, all writes are refused.
 //!
 //! A file system that copies on write, such as btrfs or ZFS, may refuse a write into reserved

@@ -81,7 +81,7 @@ impl StoreState {
         self.check_stored(revision)
     }
 
-    /// Also accepts an [`unconfirmed`] revision, whose hash shows which history it is from.
+    /// Also accepts an [unconfirmed](crate::unconfirmed) revision, whose hash shows its history.
     pub(super) fn check_stored(&self, revision: Revision) -> Result<(), Rejected> {
         let is_skipped = self.gaps.closed().iter().any(|gap| gap.skips(revision));
         if revision < self.meta.compacted || is_skipped {

@@ -1,6 +1,6 @@
 //! Fast, slow, stalled and greedy readers beside a member, who compete for its memory.
 //!
-//! Their responses are checked like those of [probes](crate::probes) and watchers. The cluster counts
+//! Their responses are checked like those of [probes] and watchers. The cluster counts
 //! as recovered only when all who read have finished.
 
 use std::rc::Rc;
