@@ -65,7 +65,8 @@ pub(crate) struct JobPlan {
     pub(crate) is_compaction_next: bool,
     /// Whether the spill before a merge for range reads has begun, and no merge since.
     pub(crate) has_spilled_for_merge: bool,
-    /// The running jobs that only make reads faster. If one finds no space, it is simply dropped.
+    /// The running jobs that only make reads faster. One that finds no space or meets damage is simply
+    /// dropped. Reads and scrubs report damage, and a single member must be able to serve the rest.
     pub(crate) optional_jobs: BTreeSet<u64>,
     /// The numbers of the files whose conversion has begun. One that fails waits for the next start.
     pub(crate) tried_conversions: BTreeSet<u64>,

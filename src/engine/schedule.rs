@@ -299,7 +299,9 @@ impl Engine {
         self.debug_check_files();
         let is_optional = self.plan.optional_jobs.remove(&number);
         match result {
-            Err(EngineError::Full { .. }) if is_optional => Ok(statistics),
+            Err(EngineError::Full { .. } | EngineError::Damaged(_)) if is_optional => {
+                Ok(statistics)
+            }
             result => result.map(|()| statistics),
         }
     }

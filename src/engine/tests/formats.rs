@@ -181,3 +181,22 @@ fn a_conversion_that_does_not_fit_is_dropped() {
     assert_eq!(engine.plan.tried_conversions.len() as u64, engine.statistics().files);
     model.compare(&engine, random, KEYS);
 }
+
+#[test]
+fn a_conversion_that_meets_damage_is_dropped() {
+    let directory = tempfile::tempdir().unwrap();
+    let disk = PlainDisk::open(directory.path()).unwrap();
+    let mut engine = open_small(&disk).unwrap();
+    fill(&mut engine, &mut Model::default(), &disk, &mut Rng::with_seed(14));
+    let merges = AllowedJobs { merges: true, ..AllowedJobs::default() };
+    block_on(engine.run_all_jobs(&disk, merges)).unwrap();
+    for file in engine.publish().files().iter().filter(|it| it.name.ends_with("history")) {
+        let writer = std::fs::File::options().write(true).open(directory.path().join(&file.name));
+        writer.unwrap().write_all_at(b"damage", 0).unwrap();
+    }
+    engine.use_block_checksums();
+    block_on(engine.run_all_jobs(&disk, merges)).unwrap();
+    assert!(engine.history.frozen.iter().any(|part| part.segment.salt.is_none()));
+    assert!(engine.keys.runs.iter().all(|run| run.salt.is_some()));
+    assert!(engine.check().is_err());
+}
