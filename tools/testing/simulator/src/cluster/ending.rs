@@ -57,7 +57,9 @@ impl SimulatedCluster {
             let log = process.driver().writer().log();
             let is_written = log.in_flight() == 0 && log.last_index() == process.view.applied().0;
             let has_checkpoint = process.published().sizes.checkpoint > 0;
-            if is_written && has_checkpoint && !member.is_disk_bad {
+            // The checkpoint may list a decayed file that a merge has replaced since.
+            let is_sound = !member.is_disk_bad && !member.damage.decay.is_pending(&member.disk);
+            if is_written && has_checkpoint && is_sound {
                 let id = MemberId(*id);
                 let moved = MovedMember { id, disk: &member.disk, view: &process.view };
                 let named = |error| format!("member {id} on a real disk, as {writer:?}: {error}");
