@@ -3,10 +3,13 @@
 # with or without --auto-rejoin, and whichever --initial-cluster-state it has.
 . "$(dirname "$0")/preamble.sh"
 reads() { [ "$(at "$1" get account --print-value-only 2>/dev/null)" = "$2" ]; }
+has_ended() { ! kill -0 "${pid_of[$1]}" 2>/dev/null; }
 
 start_members 012 --auto-rejoin
-eventually at 0 put account old >/dev/null 2>&1 && eventually reads 2 old || wrong "no cluster: $(last_words "$T/m0.log")"
-end_members KILL 2
+# m2 must have stored that m1 has served. Otherwise the empty m1 is not refused, but waits for a proof.
+eventually are_ready 0 1 2 && eventually at 0 put account old >/dev/null 2>&1 && eventually reads 2 old ||
+    wrong "no cluster: $(last_words "$T/m0.log")"
+end_members TERM 2
 eventually at 0 put account new >/dev/null 2>&1 || wrong "a put fails without the third member"
 end_members KILL 0 1
 rm -r "$T/m1"
@@ -16,6 +19,7 @@ eventually logs 1 'needs all members' || wrong "the empty member does not wait: 
 start_members 2 --auto-rejoin
 for state in new existing; do
     [ $state = new ] || start_members 1 --initial-cluster-state existing
+    eventually has_ended 1 || wrong "with the state $state, it still runs: $(last_words "$T/m1.log")"
     wait "${pid_of[1]}" && wrong "the start with the state $state succeeds"
     last_words "$T/m1.log" | grep -q 'already been bootstrapped' || wrong "with the state $state: $(last_words "$T/m1.log")"
 done
