@@ -9,8 +9,7 @@
 //! therefore exceed the quota by half, and the member slows down writes instead (`member::upkeep`).
 //!
 //! The same requests are rejected while the disks of too many voters are full (`member::reserve`).
-//! That raises no alarm. A deletion is then rejected if it may not fit into the reserve, because it
-//! would hold up all later requests until the volume is enlarged.
+//! That raises no alarm.
 //!
 //! The cost of a request is etcd's estimate. The quota holds for v2's keys, too. In etcd they are
 //! only in memory.
@@ -20,14 +19,10 @@ use std::rc::Rc;
 use prost::Message;
 use urd_base::error::Unavailable;
 use urd_base::ids::MemberId;
-use urd_base::limits::{DISK_RESERVE_BYTES_MAX, TOMBSTONE_BYTES};
 use urd_proto::etcdserverpb::alarm_request::AlarmAction;
 use urd_proto::etcdserverpb::request_op::Request;
-use urd_proto::etcdserverpb::{
-    AlarmRequest, AlarmType, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
-};
+use urd_proto::etcdserverpb::{AlarmRequest, AlarmType, PutRequest, RequestOp, TxnRequest};
 use urd_rpc::reply::{Respond, callback};
-use urd_rpc::status::{Code, Status};
 use urd_store::command::{Command, CommandKind};
 use urd_store::command_rules::Growth;
 use urd_store::{View, v2};
@@ -112,50 +107,6 @@ fn exceeds_despite_compaction(node: &impl StateAccess, cost: u64) -> bool {
     exceeds(quota_bytes.saturating_add(grace_bytes), node.bytes_in_use(), cost)
 }
 
-/// About the disk space that a deletion takes, judging by its first key. If that cannot be read,
-/// applying the deletion will report the damage.
-pub fn deletion_bytes(
-    view: &View,
-    DeleteRangeRequest { key, range_end, .. }: &DeleteRangeRequest,
-) -> u64 {
-    let (key, range_end) = (key.clone(), range_end.clone());
-    let first =
-        RangeRequest { key, range_end, limit: 1, keys_only: true, ..RangeRequest::default() };
-    let Ok(Ok(found)) = view.range(&first) else { return 0 };
-    let key_bytes = found.kvs.first().map_or(0, |first| first.key.len() as u64);
-    found.count.cast_unsigned() * (2 * key_bytes + TOMBSTONE_BYTES)
-}
-
-/// The same for a transaction's more expensive branch.
-pub fn txn_deletion_bytes(view: &View, request: &TxnRequest) -> u64 {
-    let branch_bytes = |ops: &[RequestOp]| {
-        let operation_bytes = |op: &RequestOp| match &op.request {
-            Some(Request::RequestDeleteRange(range)) if !range.range_end.is_empty() => {
-                deletion_bytes(view, range)
-            }
-            Some(Request::RequestTxn(txn)) => txn_deletion_bytes(view, txn),
-            _ => 0,
-        };
-        ops.iter().map(operation_bytes).sum::<u64>()
-    };
-    branch_bytes(&request.success).max(branch_bytes(&request.failure))
-}
-
-/// On full disks, fails if a request's deletions take more than half of the largest reserve. The rest
-/// is for the log, and for the merges that free their space.
-#[inline]
-pub fn check_deletions<N: StateAccess>(
-    node: &Rc<N>,
-    bytes: impl FnOnce(&View) -> u64,
-) -> Result<(), Status> {
-    if node.refuses_growth() && bytes(&node.published().view) > DISK_RESERVE_BYTES_MAX / 2 {
-        let text = "etcdserver: no space left on the member's disk for so large a deletion: delete \
-                    smaller ranges, and compact after each";
-        return Err(Status::new(Code::ResourceExhausted, text));
-    }
-    Ok(())
-}
-
 /// The error for a request that fails [`is_exceeded`]'s check.
 pub fn refusal<N: StateAccess>(node: &Rc<N>) -> Unavailable {
     if node.refuses_growth() { Unavailable::DiskFull } else { Unavailable::NoSpace }
@@ -183,7 +134,7 @@ pub fn refuse<N: LogAccess>(node: &Rc<N>, reply: Box<dyn Respond>) {
 
 #[cfg(test)]
 mod tests {
-    use urd_proto::etcdserverpb::{CompactionRequest, LeaseGrantRequest};
+    use urd_proto::etcdserverpb::{CompactionRequest, DeleteRangeRequest, LeaseGrantRequest};
 
     use super::*;
 
@@ -199,25 +150,6 @@ mod tests {
         txn.failure = vec![RequestOp { request: Some(Request::RequestTxn(inner)) }, put(4)];
         assert_eq!(txn_cost(&txn), 3 * KEY_COST + 7);
         assert_eq!(txn_cost(&TxnRequest::default()), 0);
-    }
-
-    #[test]
-    fn a_deletion_takes_space_for_each_key_of_its_range() {
-        let mut store = urd_store::Store::new();
-        let mut batch = urd_store::command::BatchBuilder::default();
-        for key in ["a/1", "a/2", "b/1"] {
-            batch.append_command(&Command::Put(PutRequest {
-                key: key.into(),
-                ..PutRequest::default()
-            }));
-        }
-        let batch = urd_store::command::Batch::decode(batch.finish()).unwrap();
-        store.apply(urd_base::ids::Index(1), urd_base::ids::Term(1), &batch).unwrap();
-        let request =
-            DeleteRangeRequest { key: "a/".into(), range_end: "a0".into(), prev_kv: false };
-        let op = RequestOp { request: Some(Request::RequestDeleteRange(request)) };
-        let txn = TxnRequest { failure: vec![op], ..TxnRequest::default() };
-        assert_eq!(txn_deletion_bytes(&store.publish(), &txn), 2 * (6 + TOMBSTONE_BYTES));
     }
 
     #[test]

@@ -88,12 +88,6 @@ pub const fn checkpoint_heap_bytes(planned_bytes: u64) -> u64 {
 /// Pause after a checkpoint that failed because the disk was full.
 pub const CHECKPOINT_RETRY: Duration = Duration::from_secs(10);
 
-/// The largest reserve of disk space: enough for a checkpoint, and for the rewrite of one file of the
-/// history.
-pub const DISK_RESERVE_BYTES_MAX: u64 = 128 << 20;
-/// A deleted key takes twice its length, and about this much more, until it is compacted.
-pub const TOMBSTONE_BYTES: u64 = 50;
-
 /// Maximum TTL of a lease in seconds, as in etcd.
 pub const LEASE_TTL_MAX: i64 = 9_000_000_000;
 /// Most expired leases that one raft entry revokes. It bounds how long a concurrent put waits.

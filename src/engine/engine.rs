@@ -10,6 +10,7 @@ use crate::change::ChangeId;
 use crate::damage::Checked;
 use crate::history::{History, HistoryChange};
 use crate::index::{ALL_COMPACTED, CachedLookUps, Index, MemoryMerges};
+use crate::job::JobKind;
 use crate::plan::JobPlan;
 use crate::reader::{EngineReader, EngineSnapshot, EngineStatistics, table_record_bytes};
 use crate::run::IndexEntry;
@@ -312,6 +313,8 @@ impl Engine {
         let Self { data, plan, .. } = self;
         let obsolete_bytes = plan.obsolete_bytes();
         let memory_bytes = plan.unwritten_bytes + plan.flushing_bytes;
+        // A running merge takes its space already.
+        let merge_bytes = if plan.is_running(JobKind::Merge) { 0 } else { data.index_bytes() };
         EngineStatistics {
             // The lower bound includes `bytes_in_use`, so a status never shows more bytes in use
             // than in total.
@@ -320,7 +323,7 @@ impl Engine {
                 .max(plan.file_bytes + obsolete_bytes + memory_bytes),
             bytes_in_use: data.bytes_in_use(),
             records: data.history.kept_records + data.tables.live_keys,
-            key_bytes: data.history.key_bytes(),
+            deletion_bytes: data.tombstone_bytes() + merge_bytes,
             unwritten_bytes: plan.unwritten_bytes,
             flushing_bytes: plan.flushing_bytes,
             spilled_bytes: plan.spilled_bytes,

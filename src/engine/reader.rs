@@ -38,8 +38,8 @@ pub struct EngineStatistics {
     pub bytes_in_use: u64,
     /// The number of changes and table records that `bytes_in_use` counts.
     pub records: u64,
-    /// The length of the keys of those changes.
-    pub key_bytes: u64,
+    /// The most disk space that it takes to delete all data, and to start merging both indexes.
+    pub deletion_bytes: u64,
     /// Bytes of changes in memory that wait for the next checkpoint. `flushing_bytes` counts those
     /// that a checkpoint is writing.
     pub unwritten_bytes: u64,
@@ -299,6 +299,18 @@ impl EngineReader {
     /// history, in the index, and in the tables if the key has a lease.
     pub(crate) fn bytes_without_garbage(&self) -> u64 {
         self.history.kept_bytes + self.table_bytes
+    }
+
+    /// An upper bound on the files that deleting all data would add. A deletion repeats its key in
+    /// the history and in the index, and that of a table record is no longer than the record.
+    pub(crate) fn tombstone_bytes(&self) -> u64 {
+        const OVERHEAD_BYTES: u64 = 50;
+        2 * self.history.key_bytes() + OVERHEAD_BYTES * self.keys.live_keys + self.table_bytes
+    }
+
+    /// About the size of both indexes without garbage.
+    pub(crate) fn index_bytes(&self) -> u64 {
+        self.bytes_without_garbage().saturating_sub(self.history.kept_record_bytes)
     }
 }
 

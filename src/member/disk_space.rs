@@ -23,10 +23,11 @@ use std::io;
 use std::time::{Duration, Instant};
 
 use urd_base::ids::Index;
+use urd_engine::EngineStatistics;
 use urd_wal::disk::Disk;
 use urd_wal::{Log, PreparedSegment};
 
-use crate::reserve;
+use crate::reserve::{self, Headroom};
 use crate::space_shortage::SpaceShortage;
 use crate::waiters::MemberDriver;
 use crate::world::{MemberEvent, World};
@@ -51,6 +52,10 @@ impl Lack {
     fn new(error: &dyn Display, source: &io::Error) -> Self {
         Self { error: error.to_string(), is_of_inodes: urd_wal::lacks_inodes(source) }
     }
+
+    fn of_reserve(source: &io::Error) -> Self {
+        Self::new(&format_args!("no space is left for the reserve for deletions: {source}"), source)
+    }
 }
 
 /// Whether the log and the checkpoints find free space, and when to try again.
@@ -65,6 +70,8 @@ pub(super) struct DiskSpace {
     segment_lack: Option<Lack>,
     checkpoint_lack: Option<Lack>,
     reserve_lack: Option<Lack>,
+    /// The space for the store's files and the reserve together, when it was last measured.
+    capacity_bytes: Option<u64>,
     /// The checkpoints that have ended since one of those three began.
     fruitless_checkpoints: u32,
     is_restoring_reserve: bool,
@@ -215,12 +222,23 @@ impl DiskSpace {
         }
     }
 
-    pub(super) fn record_reserve(&mut self, resized: &io::Result<()>) {
+    pub(super) fn record_reserve(&mut self, headroom: &Headroom, sizes: &EngineStatistics) {
         self.is_restoring_reserve = false;
-        self.reserve_lack = resized.as_ref().err().map(|source| {
-            Lack::new(&format_args!("no space is left for the next checkpoint: {source}"), source)
-        });
+        let file_bytes = sizes.bytes - sizes.unwritten_bytes - sizes.flushing_bytes;
+        self.capacity_bytes = headroom.as_ref().ok().map(|bytes| bytes.saturating_add(file_bytes));
+        self.reserve_lack = headroom.as_ref().err().map(Lack::of_reserve);
         self.report_change(None);
+    }
+
+    /// Begins a shortage once the store has outgrown the space that was measured. One checkpoint can
+    /// add enough data to use up the reserve.
+    #[inline]
+    pub(super) fn watch_growth(&mut self, sizes: &EngineStatistics) {
+        let wanted_bytes = reserve::wanted_bytes(sizes);
+        let is_outgrown = |capacity: &mut u64| sizes.bytes + wanted_bytes > *capacity;
+        if reserve::is_needed(wanted_bytes) && self.capacity_bytes.take_if(is_outgrown).is_some() {
+            self.reserve_lack = Some(Lack::of_reserve(&io::ErrorKind::StorageFull.into()));
+        }
     }
 
     /// Records the end of a checkpoint, with its error if it found no space. Call

@@ -259,9 +259,11 @@ impl<W: World> Member<W> {
             MemberEvent::JobDone(done) => self.upkeep.finish_job(world, driver, *done)?,
             MemberEvent::CheckpointDone { done, reserve } => {
                 self.upkeep.finish_job(world, driver, *done)?;
-                self.upkeep.space.record_reserve(&reserve);
+                self.upkeep.space.record_reserve(&reserve, &driver.statistics());
             }
-            MemberEvent::ReserveRestored(reserve) => self.upkeep.space.record_reserve(&reserve),
+            MemberEvent::ReserveRestored(reserve) => {
+                self.upkeep.space.record_reserve(&reserve, &driver.statistics())
+            }
             MemberEvent::SnapshotArrived(arrived) => self.snapshots.queue_arrived(arrived),
             MemberEvent::SnapshotLackedSpace(shortage) => {
                 self.upkeep.space.record_snapshot_shortage(world.now(), shortage);

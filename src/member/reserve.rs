@@ -1,25 +1,32 @@
 //! Space that the member keeps on its disk, so that deletions can free a volume that is full.
 //!
-//! Only a checkpoint deletes the files of compacted data, and it has to write files first. So the
-//! member holds a file that has no contents, and removes it when a checkpoint finds no space. Each
-//! start and each complete checkpoint try to bring it back. While a majority lacks its reserve, requests that
-//! add data are refused, and all others go on.
+//! Only a checkpoint deletes the files of compacted data, and it has to write files first. An entry
+//! cannot be refused once it is committed, and a lease's expiry not even before. So data may grow
+//! only while there is space to delete all of it. While a majority lacks that *reserve*, requests
+//! that add data are refused, and all others go on.
+//!
+//! A file without contents keeps the first part of the reserve from other programs. The member
+//! removes it when a checkpoint finds no space. Each start and each complete checkpoint try to bring
+//! it back, and measure the free space for the rest.
 
 use std::io;
 
-use urd_base::limits::{DISK_RESERVE_BYTES_MAX, TOMBSTONE_BYTES};
 use urd_engine::{EngineStatistics, JobResult};
 use urd_wal::disk::{Disk, File};
 
 /// A start removes this file, like all others whose names begin with that of the manifest.
 const RESERVE_FILE: &str = "checkpoint.reserve";
-/// The reserve is a multiple of this size. A smaller store has none, since deletions would free
+/// The file is a multiple of this size. A smaller store has no reserve, since deletions would free
 /// little.
 const STEP_BYTES: u64 = 8 << 20;
+/// Enough for a checkpoint, and for the rewrite of one file of the history.
+const FILE_BYTES_MAX: u64 = 128 << 20;
 
-/// As much as the data, or else enough to delete all keys and then merge the index.
+/// The space in the reserve's file and beside it, or why that is too little.
+pub type Headroom = io::Result<u64>;
+
 pub(super) fn wanted_bytes(sizes: &EngineStatistics) -> u64 {
-    sizes.bytes_in_use.max(3 * sizes.key_bytes + TOMBSTONE_BYTES * sizes.records)
+    sizes.bytes_in_use.min(FILE_BYTES_MAX).max(sizes.deletion_bytes)
 }
 
 pub(super) fn is_needed(wanted_bytes: u64) -> bool {
@@ -31,7 +38,7 @@ pub(super) async fn adjust(
     disk: &impl Disk,
     checkpoint: &JobResult,
     wanted_bytes: u64,
-) -> io::Result<()> {
+) -> Headroom {
     if checkpoint.has_found_no_space() {
         remove_reserve(disk).await;
         return Err(io::ErrorKind::StorageFull.into());
@@ -40,24 +47,34 @@ pub(super) async fn adjust(
 }
 
 /// Fails if the store needs a reserve, and the disk has no space for it.
-pub(super) async fn resize(disk: &impl Disk, wanted_bytes: u64) -> io::Result<()> {
-    if !is_needed(wanted_bytes) {
-        remove_reserve(disk).await;
-        return Ok(());
+pub(super) async fn resize(disk: &impl Disk, wanted_bytes: u64) -> Headroom {
+    if is_needed(wanted_bytes) {
+        let error = match allocate_reserve(disk, wanted_bytes).await {
+            Ok(headroom_bytes) => return Ok(headroom_bytes),
+            Err(error) => error,
+        };
+        // Other errors say nothing about space, and are reported by the next checkpoint if they last.
+        if urd_wal::is_full(&error) {
+            remove_reserve(disk).await;
+            return Err(error);
+        }
     }
-    let reserve_bytes = wanted_bytes.min(DISK_RESERVE_BYTES_MAX) / STEP_BYTES * STEP_BYTES;
-    let Err(error) = allocate_reserve(disk, reserve_bytes).await else { return Ok(()) };
     remove_reserve(disk).await;
-    // Other errors say nothing about space, and are reported by the next checkpoint if they last.
-    if urd_wal::is_full(&error) { Err(error) } else { Ok(()) }
+    Ok(disk.free_bytes().await)
 }
 
-async fn allocate_reserve(disk: &impl Disk, bytes: u64) -> io::Result<()> {
+async fn allocate_reserve(disk: &impl Disk, wanted_bytes: u64) -> Headroom {
+    let file_bytes = wanted_bytes.min(FILE_BYTES_MAX) / STEP_BYTES * STEP_BYTES;
     let file = disk.open_cached(RESERVE_FILE).await?;
     // Deletions need a log too, so the reserve must not take the space of its next segment.
-    file.allocate(bytes + STEP_BYTES).await?;
-    file.truncate(bytes).await?;
-    file.close().await
+    file.allocate(file_bytes + STEP_BYTES).await?;
+    let free_bytes = disk.free_bytes().await;
+    file.truncate(file_bytes).await?;
+    file.close().await?;
+    if file_bytes + free_bytes < wanted_bytes {
+        return Err(io::ErrorKind::StorageFull.into());
+    }
+    Ok(file_bytes + STEP_BYTES + free_bytes)
 }
 
 async fn remove_reserve(disk: &impl Disk) {

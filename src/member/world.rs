@@ -25,6 +25,7 @@ use crate::lease_request::{LeaseRequest, LeaseResponse};
 use crate::peer_request::{PeerRequest, PeerResponse};
 use crate::published::Published;
 use crate::raft::{EntriesFromDisk, PendingLogWrite, RetentionReport};
+use crate::reserve::Headroom;
 use crate::settings::MemberSettings;
 use crate::slow::SlowEntry;
 use crate::space_shortage::SpaceShortage;
@@ -113,12 +114,12 @@ pub enum MemberEvent<D: Disk> {
     SegmentPrepared(PreparedSegment<D>),
     /// A background job of the storage engine other than a checkpoint has ended.
     JobDone(Box<urd_engine::JobResult>),
-    /// A checkpoint has ended. `reserve` is an error if the disk has no space for the next one.
+    /// A checkpoint has ended. `reserve` is an error if the disk has no space for that.
     CheckpointDone {
         done: Box<urd_engine::JobResult>,
-        reserve: std::io::Result<()>,
+        reserve: Headroom,
     },
-    ReserveRestored(std::io::Result<()>),
+    ReserveRestored(Headroom),
     SnapshotArrived(Box<ArrivedSnapshot<D>>),
     SnapshotLackedSpace(SpaceShortage),
     /// The free bytes on the store's disk.

@@ -93,12 +93,9 @@ pub fn put<N: LogAccess>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
     }
 }
 
+/// The member keeps the space for any deletion, so the quota is not checked.
 pub fn delete_range<N: LogAccess>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
-    let checked = decode_valid(message, validate::delete_range).and_then(|request| {
-        check_size(node, message)?;
-        quota::check_deletions(node, |view| quota::deletion_bytes(view, &request))
-    });
-    match checked {
+    match decode_valid(message, validate::delete_range).and_then(|_| check_size(node, message)) {
         Ok(()) => node.propose_write(CommandKind::DeleteRange, message, reply),
         Err(status) => reply.fail(status),
     }
@@ -115,9 +112,7 @@ pub fn txn<N: LogAccess + MaintenanceAccess>(node: &Rc<N>, message: &Bytes, repl
                 node.queue_linearizable_read(WaitingRead::Txn(request, reply));
             }
         }
-        Ok(request) => match check_size(node, message).and_then(|()| {
-            quota::check_deletions(node, |view| quota::txn_deletion_bytes(view, &request))
-        }) {
+        Ok(request) => match check_size(node, message) {
             Ok(()) if quota::is_exceeded(node, quota::txn_cost(&request)) => {
                 quota::refuse(node, reply);
             }

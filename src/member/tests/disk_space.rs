@@ -1,10 +1,14 @@
 //! Small and full volumes.
 
 use urd_base::limits;
-use urd_proto::etcdserverpb::{CompactionRequest, DeleteRangeRequest};
+use urd_proto::etcdserverpb::request_op::Request;
+use urd_proto::etcdserverpb::{
+    CompactionRequest, DeleteRangeRequest, LeaseRevokeRequest, RequestOp, TxnRequest,
+};
 use urd_wal::disk::memory::MemoryDisk;
 
 use super::*;
+use crate::checkpoints::Checkpoints;
 
 fn member_on(disk: MemoryDisk) -> Node {
     let mut node = Node::on(disk, limits::SEGMENT_BYTES, 1, 1);
@@ -77,6 +81,43 @@ fn a_restart_on_a_full_volume_admits_no_more_data() {
     compact(&mut node);
     node.run_for(10 * ELECTION_TIMEOUT);
     assert!(!node.member.health.refuses_growth);
+}
+
+/// Deleting such keys takes as much space as they have. The largest volume needs more than the
+/// reserve's file.
+#[test]
+fn one_deletion_frees_a_volume_that_is_full_of_long_keys() {
+    let revoke = Command::LeaseRevoke(LeaseRevokeRequest { id: 7 });
+    let all = DeleteRangeRequest { key: "0".into(), range_end: "a".into(), prev_kv: false };
+    for (mebibytes, heap_mebibytes, key_bytes, lease, delete) in [
+        (100, 64, 500, 7, &revoke),
+        (200, 5, 500, 7, &revoke),
+        (200, 5, 500, 0, &Command::DeleteRange(all)),
+        (500, 5, 2000, 7, &revoke),
+    ] {
+        let mut node = member_with(mebibytes);
+        let bounds = &mut node.member.settings.bounds;
+        bounds.heap_bytes = heap_mebibytes << 20;
+        node.member.upkeep.checkpoints = Checkpoints::new(u64::MAX, *bounds, 1);
+        apply(&mut node, &Command::LeaseGrant(LeaseGrantRequest { id: 7, ttl: 9999 }));
+        let mut keys = (0..).map(|number| format!("{number:08}").repeat(key_bytes / 8).into());
+        while !node.member.health.refuses_growth {
+            let put = |key| Request::RequestPut(PutRequest { key, lease, ..PutRequest::default() });
+            let ops = keys.by_ref().map(|key| RequestOp { request: Some(put(key)) });
+            let success = ops.take(500_000 / key_bytes).collect();
+            apply(&mut node, &Command::Txn(TxnRequest { success, ..TxnRequest::default() }));
+        }
+        let file_mebibytes = node.member.driver.statistics().bytes >> 20;
+        assert!(
+            file_mebibytes > mebibytes / 5,
+            "only {file_mebibytes} of {mebibytes} MiB are used"
+        );
+        apply(&mut node, delete);
+        compact(&mut node);
+        node.run_for(6 * ELECTION_TIMEOUT);
+        assert!(!node.member.health.refuses_growth, "{mebibytes} MiB, lease {lease}");
+        assert!(node.member.driver.statistics().bytes < 1 << 20);
+    }
 }
 
 #[test]
