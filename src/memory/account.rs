@@ -91,6 +91,11 @@ impl Account {
         kinds.into_iter().any(|kind| self.holdings().charged(kind) > 0)
     }
 
+    /// Whether a request of the connection has its reservation.
+    pub fn holds_request(&self) -> bool {
+        self.holdings().charged(Kind::Requests) > 0
+    }
+
     /// Whether a [`Grant::cover`](crate::Grant::cover) has failed. The connection must end, which frees those bytes.
     #[inline]
     pub fn is_overdrawn(&self) -> bool {

@@ -166,12 +166,6 @@ impl Pool {
         self.left_for_requests() + self.cushion()
     }
 
-    /// Whether buffers have reached the cushion, so that a connection which has none should not read.
-    #[inline]
-    pub fn is_flooded(&self) -> bool {
-        self.used(Kind::Buffers) > self.cushion() && self.total() + self.kept_free() > self.capacity
-    }
-
     /// The last bytes of the pool, which are kept for bytes that exist already.
     #[inline]
     fn cushion(&self) -> usize {
@@ -190,7 +184,8 @@ impl Pool {
             (_, Kind::Connections | Kind::Lasting) => {
                 self.kept_free() + left.min(self.capacity / 16)
             }
-            (_, _) => self.kept_free() + left.min(self.cushion() / 2),
+            (_, Kind::Buffers) => self.kept_free() + self.cushion(),
+            (_, Kind::Work) => self.kept_free() + left.min(self.cushion() / 2),
         };
         let fits_pool = self.total() + bytes + left_in_pool <= self.capacity;
         if claim == Claim::Existing {
@@ -221,6 +216,12 @@ impl Pool {
         let (room, left) =
             if is_probe { (room + room / 8, kept_free / 2) } else { (room, kept_free) };
         self.used(Kind::Connections) + bytes <= room && self.total() + bytes + left <= self.capacity
+    }
+
+    /// The memory that connections should give up, so that new ones need not wait.
+    #[inline]
+    pub fn excess_of_connections(&self) -> usize {
+        self.used(Kind::Connections).saturating_sub(self.room(Kind::Connections) / 5 * 4)
     }
 
     #[inline]

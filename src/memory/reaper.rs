@@ -31,7 +31,7 @@ pub fn shortage(pool: &Pool) -> Amounts {
         let excess = match kind {
             // Clients get smaller parts, or are refused, before anybody waits for these two.
             Kind::Buffers => pool.used(kind).saturating_sub(pool.room(kind) / 3 * 2),
-            Kind::Connections => pool.used(kind).saturating_sub(pool.room(kind) / 5 * 4),
+            Kind::Connections => pool.excess_of_connections(),
             // New connections can leave these with less room than they have.
             Kind::Requests | Kind::Work => pool.used(kind).saturating_sub(pool.room(kind) / 8 * 7),
             Kind::Lasting => 0,

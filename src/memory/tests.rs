@@ -76,7 +76,7 @@ fn bytes_that_have_arrived_cannot_keep_their_own_requests_waiting() {
     let arrived: Vec<_> = std::iter::from_fn(cover).take_while(|it| it.bytes() > 0).collect();
     let account = Account::new(&pool, 0);
     let slow_upload = account.try_take(Kind::Requests, 3 * MIB).unwrap();
-    assert!(pool.is_flooded() && Account::new(&pool, 0).try_take(Kind::Requests, MIB).is_some());
+    assert!(Account::new(&pool, 0).try_take(Kind::Requests, MIB).is_some());
     drop(slow_upload);
 
     let mut large = Task::new(&account, Kind::Requests, 20 * MIB);

@@ -11,11 +11,10 @@ use urd_runtime::{self as runtime, AcceptedTcpStream};
 
 use super::connection::serve;
 use super::connections::Connections;
-use super::descriptors::{self, Shortage};
+use super::descriptors::{self, RETRY_PAUSE, Shortage};
 use super::listener::{Bound, Listener, ListenerOptions};
-use super::options::CONNECTION_BYTES;
+use super::options::{CONNECTION_BYTES, HTTP1_BYTES, TLS_BYTES};
 
-const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// Pause between two warnings about connections that wait for descriptors.
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -42,7 +41,8 @@ pub async fn accept(
                     warn("few file descriptors are left; raise the open file limit (ulimit -n)");
                     runtime::sleep(RETRY_PAUSE).await;
                 }
-                while !memory.admits_connection(CONNECTION_BYTES, scope == Scope::Metrics) {
+                let bytes_max = CONNECTION_BYTES + HTTP1_BYTES + TLS_BYTES;
+                while !memory.admits_connection(bytes_max, scope == Scope::Metrics) {
                     let _shortage = Shortage::of_memory();
                     warn("the open connections use up their memory; raise --memory-limit");
                     runtime::sleep(RETRY_PAUSE).await;

@@ -33,13 +33,23 @@ pub async fn serve<S: Service>(
     service: Rc<S>,
     connections: Rc<Connections>,
 ) {
-    if connections.is_draining() {
-        return;
+    if let Some(registration) = connections.admit(listener.scope, listener.identity.is_some()).await
+    {
+        // Boxed, so that a connection takes little memory until it has paid.
+        Box::pin(serve_admitted(stream, listener, service, registration)).await;
     }
+}
+
+async fn serve_admitted<S: Service>(
+    stream: TcpStream,
+    listener: ListenerOptions,
+    service: Rc<S>,
+    registration: OpenConnection,
+) {
+    let connections = &registration.connections;
     // The server batches frames itself. If this fails, the next read reports the closed socket.
     stream.set_nodelay(true).ok();
     let address = stream.peer_addr().ok();
-    let registration = connections.register(listener.identity.is_some());
     let stream = match &listener.identity {
         None => ClientStream::Plain(stream),
         // Boxed, so that connections without TLS need no space for a handshake.
@@ -70,12 +80,10 @@ pub async fn serve_encrypted<S: Service>(
     service: Rc<S>,
     connections: Rc<Connections>,
 ) {
-    if connections.is_draining() {
-        return;
-    }
+    let Some(registration) = connections.admit(listener.scope, true).await else { return };
     stream.inner().set_nodelay(true).ok();
     let address = stream.inner().peer_addr().ok();
-    serve_http(stream, address, &listener, service, connections.register(true)).await;
+    serve_http(stream, address, &listener, service, registration).await;
 }
 
 async fn serve_http<S: Service>(
@@ -83,9 +91,10 @@ async fn serve_http<S: Service>(
     address: Option<SocketAddr>,
     listener: &ListenerOptions,
     service: Rc<S>,
-    registration: OpenConnection,
+    mut registration: OpenConnection,
 ) {
-    let OpenConnection { connections, control, .. } = &registration;
+    let connections = &Rc::clone(&registration.connections);
+    let control = &Rc::clone(&registration.control);
     let common_name = common_name(&stream, listener);
     let client = Rc::new(ClientInfo {
         address,
@@ -113,6 +122,7 @@ async fn serve_http<S: Service>(
     };
     let linger_phase = match protocol {
         Protocol::Http2 => {
+            registration.return_memory_for_http1();
             http2::serve(&transport, Rc::new(served)).await;
             ConnectionPhase::Linger
         }

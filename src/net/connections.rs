@@ -11,19 +11,21 @@ use std::rc::{Rc, Weak};
 use std::time::{Duration, Instant};
 
 use slab::Slab;
+use tokio::sync::Mutex;
 use urd_base::limits;
 use urd_base::signal::Signal;
 use urd_memory::reaper::{self, STALL_TICKS, Stall};
 use urd_memory::{Account, Grant, Kind};
+use urd_rpc::Scope;
 use urd_rpc::slow::{SlowCall, SlowCalls};
 use urd_runtime::{self as runtime, Timer};
 
 use super::control::Control;
 use super::deadline::{self, Deadlines};
-use super::descriptors;
+use super::descriptors::{self, RETRY_PAUSE, Shortage};
 use super::handshakes::Handshakes;
 use super::held_acks::HeldAcks;
-use super::options::{CONNECTION_BYTES, FLOOR_BYTES, Options, TLS_BYTES};
+use super::options::{CONNECTION_BYTES, FLOOR_BYTES, HTTP1_BYTES, Options, TLS_BYTES};
 use super::send_buffers::SendBuffers;
 use super::statistics::{Statistics, increase};
 
@@ -39,6 +41,8 @@ pub struct Connections {
     options: Options,
     statistics: Statistics,
     open_connections: RefCell<Slab<Rc<Control>>>,
+    /// New connections wait for their memory in order, and only the first asks the pool.
+    first_newcomer: Mutex<()>,
     deadlines: Deadlines<Expiry>,
     send_buffers: SendBuffers,
     /// Connections that one timer task wakes together.
@@ -134,6 +138,7 @@ impl Connections {
             options,
             statistics: Statistics::default(),
             open_connections: RefCell::new(Slab::new()),
+            first_newcomer: Mutex::new(()),
             deadlines: Deadlines::new(),
             send_buffers: SendBuffers::default(),
             yielded: Rc::default(),
@@ -244,21 +249,37 @@ impl Connections {
         self.intake.get() == Intake::Shedding
     }
 
+    /// Waits for all the memory that a connection's small calls will need, so that a burst of
+    /// connections cannot overdraw the pool. `None` during a shutdown.
+    pub(super) async fn admit(
+        self: &Rc<Self>,
+        scope: Scope,
+        has_tls: bool,
+    ) -> Option<OpenConnection> {
+        let bytes = CONNECTION_BYTES + HTTP1_BYTES + if has_tls { TLS_BYTES } else { 0 };
+        let is_client = !matches!(scope, Scope::Metrics | Scope::Peers);
+        let _first = if is_client { Some(self.first_newcomer.lock().await) } else { None };
+        while !self.options.memory.admits_connection(bytes, !is_client) {
+            let _shortage = Shortage::of_memory();
+            runtime::sleep(RETRY_PAUSE).await;
+        }
+        (!self.is_draining()).then(|| self.register(bytes))
+    }
+
     /// Registers a connection until the returned guard is dropped.
-    pub(super) fn register(self: &Rc<Self>, has_tls: bool) -> OpenConnection {
+    fn register(self: &Rc<Self>, bytes: usize) -> OpenConnection {
         if self.count() == 0 {
             // The clock task sleeps while there are no connections, so the clock is stale.
             self.clock.advance(Instant::now(), self.options.tick);
             self.clock_wakeup.set();
         }
         let account = Account::new(&self.options.memory, FLOOR_BYTES);
-        let bytes = CONNECTION_BYTES + if has_tls { TLS_BYTES } else { 0 };
         let grant = account.cover(Kind::Connections, bytes);
         let control = Rc::new(Control::new(self.clock.tick.get(), account));
         let key = self.open_connections.borrow_mut().insert(Rc::clone(&control));
         increase(&self.statistics.accepted, 1);
         OpenConnection {
-            _grant: grant,
+            grant,
             connections: Rc::clone(self),
             control,
             key,
@@ -435,7 +456,13 @@ pub(super) struct OpenConnection {
     /// Distinguishes the connections of one shard, from 1 on.
     pub(super) number: u64,
     key: usize,
-    _grant: Grant,
+    grant: Grant,
+}
+
+impl OpenConnection {
+    pub(super) fn return_memory_for_http1(&mut self) {
+        self.grant.shrink_to(self.grant.bytes().saturating_sub(HTTP1_BYTES));
+    }
 }
 
 impl Drop for OpenConnection {

@@ -6,6 +6,7 @@
 
 use std::os::fd::AsRawFd;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::time::Duration;
 
 use rustix::process::{Resource, getrlimit};
 use urd_rpc::Scope;
@@ -13,6 +14,9 @@ use urd_rpc::Scope;
 /// Descriptors that clients must leave free, as in etcd. With a low limit they leave a quarter of
 /// it.
 const RESERVED_DESCRIPTORS: u64 = 150;
+
+/// How often a new connection that waits checks again.
+pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// Like the descriptors themselves, these are shared by the whole process.
 static AWAITING_DESCRIPTORS: AtomicUsize = AtomicUsize::new(0);

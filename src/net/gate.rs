@@ -48,7 +48,7 @@ pub(super) async fn pass(
                 // The end of input only shows after the whole request.
                 let affordable = transport.unread().len() + control.account.spare();
                 let bytes_max = affordable.min(body_bytes_max(*message_bytes_max) + HEAD_BYTES_MAX);
-                is_sending = transport.read_ahead(context, bytes_max.max(HEAD_BYTES_MAX));
+                is_sending = transport.read_ahead(context, bytes_max);
                 let phase =
                     if is_sending { ConnectionPhase::Held } else { ConnectionPhase::HeldAfterEof };
                 control.enter_phase(phase, connections.current_tick());

@@ -102,13 +102,18 @@ pub(super) const POOLED_SEND_BUFFER_BYTES: usize = 4 * limits::MIB;
 
 /// The buffers that a connection can always have, so that its small calls never wait for others.
 pub(super) const FLOOR_BYTES: usize = 4 * 1024;
-/// What a connection pays when it is accepted: its floor, its task, its socket, and its header
-/// table or small buffers. An idle one takes 5.6 KiB.
-pub(super) const CONNECTION_BYTES: usize = FLOOR_BYTES + 6 * 1024;
+/// The part of the floor that received bytes may take. The rest is for the frames that answer them.
+pub(super) const INPUT_FLOOR_BYTES: usize = 3 * 1024;
+/// The state that a connection can always have: that of `hyper`, or of its first two HTTP/2 streams.
+pub(super) const CALLS_FLOOR_BYTES: usize = 6 * 1024;
+/// What a connection pays before it is served: its floors, and 6 KiB for its task, its socket, and
+/// its header table or small buffers.
+pub(super) const CONNECTION_BYTES: usize = FLOOR_BYTES + CALLS_FLOOR_BYTES + 6 * 1024;
 /// The additional charge for the keys and the record buffer of TLS.
 pub(super) const TLS_BYTES: usize = 8 * 1024;
-/// The additional charge for HTTP/1.1, without the buffer into which it reads.
-pub(super) const HTTP1_BYTES: usize = 6 * 1024;
+/// The additional charge for the buffer into which `hyper` reads. A connection pays it until it turns
+/// out to use HTTP/2.
+pub(super) const HTTP1_BYTES: usize = 8 * 1024;
 /// The charge for a stream's call, with a small request and a small task.
 pub(super) const STREAM_BYTES: usize = 2048;
 
@@ -136,6 +141,16 @@ impl Allowance {
     #[inline]
     pub(super) fn up_to(self, bytes_max: usize) -> usize {
         self.bytes.clamp(FLOOR_BYTES, bytes_max)
+    }
+
+    /// How much a connection may read that keeps `held_bytes` of its earlier input.
+    #[inline]
+    pub(super) fn readable(self, held_bytes: usize) -> usize {
+        if self.bytes > FLOOR_BYTES {
+            self.bytes
+        } else {
+            INPUT_FLOOR_BYTES.saturating_sub(held_bytes)
+        }
     }
 }
 

@@ -139,8 +139,11 @@ impl<S: Service> ServedConnection<S> {
             Body::Whole(bytes) => bytes,
             Body::Pieces(_) => Bytes::new(),
         });
-        if request.uri().path() == "/metrics"
-            && let Some(mut response) = self.scrape(client, &request).await
+        // v2 gets the memory for its keys by itself.
+        if request.method() == Method::GET
+            && !request.uri().path().starts_with("/v2/keys")
+            && !is_for_gateway
+            && let Some(mut response) = self.read_page(client, &request).await
         {
             response.headers_mut().extend(cors_headers);
             return response;
@@ -160,9 +163,9 @@ impl<S: Service> ServedConnection<S> {
         response.map(|body| cover(client, body))
     }
 
-    /// The metrics matter most when the pool is exhausted. A scrape then waits for memory and starts
-    /// again, instead of overdrawing its account. `None` if waiting cannot help.
-    async fn scrape(
+    /// The size of a page, such as the metrics, is known only afterwards. If the pool is exhausted,
+    /// the request waits for memory and starts again. `None` if waiting cannot help.
+    async fn read_page(
         &self,
         client: &Rc<ClientInfo>,
         request: &Request<Bytes>,
@@ -173,7 +176,7 @@ impl<S: Service> ServedConnection<S> {
             let (head, body) = response.into_parts();
             let Body::Whole(text) = body else { return Some(Response::from_parts(head, body)) };
             let bytes = text.len();
-            if grant.try_cover(bytes) {
+            if bytes <= FLOOR_BYTES || grant.try_cover(bytes) {
                 return Some(Response::from_parts(head, Body::Whole(grant.attach(text))));
             }
             drop(text);

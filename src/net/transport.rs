@@ -19,7 +19,8 @@ use std::rc::Rc;
 use std::task::{Context, Poll, ready};
 
 use bytes::{Buf, BytesMut};
-use futures_lite::io::{AsyncRead, AsyncWrite};
+use futures_lite::io::AsyncWrite;
+use urd_client::tls::BoundedRead;
 use urd_memory::reaper::{STALL_TICKS, Stall};
 use urd_memory::{Grant, Kind};
 use urd_rpc::arrival::{Arrival, BUFFERED_BYTES_MAX};
@@ -29,7 +30,8 @@ use urd_runtime::TcpStream;
 use super::connections::Connections;
 use super::control::{ConnectionPhase, Control};
 use super::options::{
-    Allowance, HTTP1_BYTES, RECEIVE_BYTES_PER_POLL, REQUEST_HEAD_BYTES_MAX, SMALL_SEND_BUFFER_BYTES,
+    Allowance, HTTP1_BYTES, INPUT_FLOOR_BYTES, RECEIVE_BYTES_PER_POLL, REQUEST_HEAD_BYTES_MAX,
+    SMALL_SEND_BUFFER_BYTES,
 };
 use super::progress::Delivery;
 use super::sniff::{Protocol, sniff};
@@ -73,8 +75,11 @@ pub(super) struct ClientTransport {
     /// `send_buffer`, `unread` and the buffers of TLS. A pipelined request can wait there for as long
     /// as a watch lasts.
     buffers: RefCell<Grant>,
-    /// The state of `hyper` or `tungstenite`, and the most space that it has offered for a read.
-    library_state: RefCell<Grant>,
+    /// A long TLS record, while it arrives.
+    record: RefCell<Grant>,
+    awaits_record_memory: Cell<bool>,
+    /// The most space that `hyper` or `tungstenite` has offered for a read, beyond [`HTTP1_BYTES`].
+    read_buffer: RefCell<Grant>,
     /// The head of an HTTP/1.1 request, or a websocket's message.
     arrival: RefCell<Arrival>,
     /// A large message has arrived. The library keeps the buffer, so its reservation stays too.
@@ -90,7 +95,9 @@ impl ClientTransport {
         Self {
             written_bytes: Cell::new(0),
             buffers: RefCell::new(control.account.grant(Kind::Buffers)),
-            library_state: RefCell::new(control.account.grant(Kind::Connections)),
+            record: RefCell::new(control.account.grant(Kind::Work)),
+            awaits_record_memory: Cell::new(false),
+            read_buffer: RefCell::new(control.account.grant(Kind::Connections)),
             arrival: RefCell::new(Arrival::new(&control.account)),
             keeps_upload: Cell::new(false),
             connections,
@@ -137,7 +144,9 @@ impl ClientTransport {
         let delivered = written.saturating_sub(undelivered as u64);
         let delivery = Delivery { written, delivered, is_blocked: self.control.is_blocked() };
         let is_in_jam = account.holds_memory_for_calls() && account.pool().is_jammed();
-        progress.tick(delivery, awaits_frame || account.has_incomplete_message(), is_in_jam);
+        let is_incomplete =
+            awaits_frame || account.has_incomplete_message() || self.record.borrow().bytes() > 0;
+        progress.tick(delivery, is_incomplete && !self.is_paused(), is_in_jam);
         let idle_ticks = progress.idle_ticks();
         if idle_ticks < STALL_TICKS {
             return Some(delivery);
@@ -145,6 +154,11 @@ impl ClientTransport {
         let holder = (Rc::clone(&self.control), None);
         self.connections.report_stall(Stall { holder, idle_ticks, held: account.held() });
         None
+    }
+
+    /// Whether the client's bytes stay in the socket, because a TLS record waits for memory.
+    pub(super) fn is_paused(&self) -> bool {
+        self.awaits_record_memory.get()
     }
 
     /// Records that `hyper` or `tungstenite` has taken a whole head or message from its buffer.
@@ -211,9 +225,12 @@ impl ClientTransport {
     /// closed or broken.
     pub(super) fn poll_protocol(&self, context: &mut Context<'_>) -> Poll<Option<Protocol>> {
         let unread = &mut *self.unread.borrow_mut();
-        while let Ok(1..) = ready!(self.poll_receive_up_to(context, SHORT_READ_BYTES, |bytes| {
-            unread.extend_from_slice(bytes)
-        })) {
+        let bytes_max = self.readable_bytes().min(SHORT_READ_BYTES);
+        while let Ok(1..) =
+            ready!(self.poll_receive_up_to(context, bytes_max, |bytes| {
+                unread.extend_from_slice(bytes)
+            }))
+        {
             if let Some(protocol) = sniff(unread) {
                 return Poll::Ready(Some(protocol));
             }
@@ -226,7 +243,9 @@ impl ClientTransport {
     pub(super) fn read_ahead(&self, context: &mut Context<'_>, bytes_max: usize) -> bool {
         let unread = &mut *self.unread.borrow_mut();
         while unread.len() < bytes_max {
-            match self.poll_receive(context, |bytes| unread.extend_from_slice(bytes)) {
+            let step_bytes = self.readable_bytes().min(RECEIVE_BUFFER_BYTES);
+            let keep = |bytes: &[u8]| unread.extend_from_slice(bytes);
+            match self.poll_receive_up_to(context, step_bytes, keep) {
                 Poll::Ready(Ok(1..)) => {}
                 Poll::Ready(_) => return false,
                 Poll::Pending => break,
@@ -244,17 +263,13 @@ impl ClientTransport {
         self.unread.take().into()
     }
 
+    fn readable_bytes(&self) -> usize {
+        Allowance::of(&self.control.account).readable(0)
+    }
+
     /// Reads from the socket once, and passes the bytes to `on_bytes`. Returns their number, which
     /// is 0 at EOF. Also `Pending` at the byte limit per poll of the task: the caller must then
     /// check [`ClientTransport::must_wake_itself`].
-    pub(super) fn poll_receive(
-        &self,
-        context: &mut Context<'_>,
-        on_bytes: impl FnOnce(&[u8]),
-    ) -> Poll<io::Result<usize>> {
-        self.poll_receive_up_to(context, RECEIVE_BUFFER_BYTES, on_bytes)
-    }
-
     #[inline]
     pub(super) fn poll_receive_up_to(
         &self,
@@ -268,7 +283,7 @@ impl ClientTransport {
         }
         RECEIVE_BUFFER.with_borrow_mut(|buffer| {
             let space = buffer.get_mut(..bytes_left.min(bytes_max)).unwrap_or_default();
-            let read = Pin::new(&mut *self.stream.borrow_mut()).poll_read(context, space);
+            let read = self.poll_stream(context, space);
             self.is_socket_empty.set(read.is_pending());
             let received = ready!(read)?;
             self.receive_bytes_left.set(bytes_left - received);
@@ -280,6 +295,32 @@ impl ClientTransport {
         })
     }
 
+    /// TLS decrypts a whole record, however little of it is asked for. So a long one needs a grant,
+    /// unless it is part of a request that has its reservation.
+    #[inline]
+    fn poll_stream(&self, context: &mut Context<'_>, space: &mut [u8]) -> Poll<io::Result<usize>> {
+        let (stream, record) = (&mut *self.stream.borrow_mut(), &mut *self.record.borrow_mut());
+        let mut record_bytes_max = record.bytes().max(INPUT_FLOOR_BYTES);
+        loop {
+            match ready!(stream.poll_read_bounded(context, space, record_bytes_max))? {
+                BoundedRead::Bytes(received) => {
+                    record.shrink_to(0);
+                    return Poll::Ready(Ok(received));
+                }
+                BoundedRead::LongRecord(bytes) => {
+                    let waits = !record.account().holds_request()
+                        && record.poll_resize(context, bytes).is_pending();
+                    self.awaits_record_memory.set(waits);
+                    if waits {
+                        return Poll::Pending;
+                    }
+                    record.stop_waiting();
+                    record_bytes_max = bytes;
+                }
+            }
+        }
+    }
+
     /// Reads for `hyper` or `tungstenite`, once there is room for the head or the message.
     fn poll_read_message(
         &self,
@@ -288,10 +329,11 @@ impl ClientTransport {
         on_bytes: impl FnOnce(&[u8]),
     ) -> Poll<io::Result<()>> {
         // A reservation covers what exceeds the size of a small message.
-        let mut library_state = self.library_state.borrow_mut();
-        let state_bytes =
-            library_state.bytes().max(HTTP1_BYTES + bytes_max.min(BUFFERED_BYTES_MAX));
-        library_state.cover(state_bytes);
+        let mut read_buffer = self.read_buffer.borrow_mut();
+        let grown_bytes = bytes_max.min(BUFFERED_BYTES_MAX).saturating_sub(HTTP1_BYTES);
+        if grown_bytes > read_buffer.bytes() {
+            read_buffer.cover(grown_bytes);
+        }
         let message_bytes_max = match self.control.phase() {
             ConnectionPhase::Http1Idle => REQUEST_HEAD_BYTES_MAX,
             ConnectionPhase::WebSocket => {
@@ -317,7 +359,11 @@ impl ClientTransport {
         let account = &self.control.account;
         let has_memory = account.spare() >= RECEIVE_BUFFER_BYTES
             && account.pool().used(Kind::Connections) < account.pool().room(Kind::Connections) / 4;
-        let bytes_max = if has_memory { bytes_max } else { bytes_max.min(SHORT_READ_BYTES) };
+        let bytes_max = if has_memory {
+            bytes_max
+        } else {
+            bytes_max.min(SHORT_READ_BYTES).min(self.readable_bytes())
+        };
         let unread = &mut *self.unread.borrow_mut();
         if unread.is_empty() {
             // Reading ahead saves system calls, but the bytes may have to wait in memory.
@@ -430,7 +476,7 @@ impl ClientTransport {
 
     /// Discards received bytes until the client closes its side.
     pub(super) fn poll_discard(&self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        while ready!(self.poll_receive(context, |_| ()))? > 0 {}
+        while ready!(self.poll_receive_up_to(context, RECEIVE_BUFFER_BYTES, |_| ()))? > 0 {}
         Poll::Ready(Ok(()))
     }
 }

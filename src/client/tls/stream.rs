@@ -23,9 +23,12 @@ use super::certificate::Certificate;
 use super::failure::TlsFailure;
 use super::names::CertificateNames;
 use super::period::CertificateTime;
+use super::records::ArrivingRecord;
 use super::server_name::{self, ClientHelloScan, HANDSHAKE_RECORD};
 
 const RECEIVE_BYTES: usize = 32 * 1024;
+/// A request may follow the handshake at once, and should stay in the socket until it is asked for.
+const HANDSHAKE_RECEIVE_BYTES: usize = 3 * 1024;
 /// Decrypted bytes that `rustls` may keep before they must be read.
 const PLAINTEXT_BYTES_MAX: usize = 16 * 1024;
 /// Encrypted bytes that `rustls` may keep while the socket blocks.
@@ -59,9 +62,19 @@ pub enum MaybeTlsStream<S> {
     Tls(Box<Encrypted<S>>),
 }
 
+/// The result of [`MaybeTlsStream::poll_read_bounded`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum BoundedRead {
+    /// 0 at the end of the stream.
+    Bytes(usize),
+    /// The next bytes are in a record of this length, which can only be decrypted as a whole.
+    LongRecord(usize),
+}
+
 pub struct Encrypted<S> {
     stream: S,
     pub(super) tls: Connection,
+    arriving: ArrivingRecord,
     /// Encrypted bytes that were read from the socket, but do not fit into the buffers of `rustls`
     /// yet.
     undecrypted: Vec<u8>,
@@ -94,6 +107,33 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MaybeTlsStream<S> {
         Self::handshake(stream, tls.into()).await
     }
 
+    /// Like `poll_read`, for a reader that limits its memory. It reads no further ahead than to the
+    /// end of a record of up to `record_bytes_max`.
+    #[inline]
+    pub fn poll_read_bounded(
+        &mut self,
+        context: &mut Context<'_>,
+        buffer: &mut [u8],
+        record_bytes_max: usize,
+    ) -> Poll<io::Result<BoundedRead>> {
+        let encrypted = match self {
+            Self::Plain(stream) => {
+                return Pin::new(stream).poll_read(context, buffer).map_ok(BoundedRead::Bytes);
+            }
+            Self::Tls(encrypted) => encrypted,
+        };
+        loop {
+            if let Some(bytes) = encrypted.read_received(buffer)? {
+                return Poll::Ready(Ok(BoundedRead::Bytes(bytes)));
+            }
+            let record = encrypted.arriving;
+            if record.bytes() > record_bytes_max {
+                return Poll::Ready(Ok(BoundedRead::LongRecord(record.bytes())));
+            }
+            ready!(encrypted.poll_receive(context, buffer.len().max(record.missing_bytes())))?;
+        }
+    }
+
     async fn handshake(stream: S, mut tls: Connection) -> io::Result<Self> {
         tls.set_buffer_limit(Some(UNSENT_BYTES_MAX));
         let is_server = matches!(tls, Connection::Server(_));
@@ -101,6 +141,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MaybeTlsStream<S> {
         let mut encrypted = Box::new(Encrypted {
             stream,
             tls,
+            arriving: ArrivingRecord::default(),
             undecrypted: Vec::new(),
             partial_hello,
             peer_names: None,
@@ -191,7 +232,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Encrypted<S> {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
                 record => return record?.read(buffer),
             }
-            poll_fn(|context| self.poll_receive(context)).await?;
+            poll_fn(|context| self.poll_receive(context, RECEIVE_BYTES)).await?;
         }
     }
 
@@ -203,7 +244,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Encrypted<S> {
             if !self.tls.is_handshaking() {
                 return Poll::Ready(Ok(()));
             }
-            if ready!(self.poll_receive(context))? == 0 {
+            if ready!(self.poll_receive(context, HANDSHAKE_RECEIVE_BYTES))? == 0 {
                 return Poll::Ready(Err(io::ErrorKind::UnexpectedEof.into()));
             }
         }
@@ -211,11 +252,17 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Encrypted<S> {
 
     /// Reads from the socket once and decrypts the bytes. Returns the number of bytes read, 0 at
     /// the end of the stream.
-    fn poll_receive(&mut self, context: &mut Context<'_>) -> Poll<io::Result<usize>> {
+    fn poll_receive(
+        &mut self,
+        context: &mut Context<'_>,
+        bytes_max: usize,
+    ) -> Poll<io::Result<usize>> {
         let result = with_buffer(&RECEIVE_BUFFER, |buffer| {
             buffer.resize(RECEIVE_BYTES, 0);
-            let received_bytes = ready!(Pin::new(&mut self.stream).poll_read(context, buffer))?;
+            let space = &mut buffer[..bytes_max.clamp(1, RECEIVE_BYTES)];
+            let received_bytes = ready!(Pin::new(&mut self.stream).poll_read(context, space))?;
             let records = buffer.get(..received_bytes).unwrap_or_default();
+            self.arriving.advance(records);
             match self.partial_hello.take() {
                 Some(partial_hello) if received_bytes > 0 => {
                     self.receive_hello(partial_hello, records)?
@@ -289,27 +336,34 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Encrypted<S> {
         Poll::Ready(Ok(()))
     }
 
+    /// `None` if more has to be received first.
+    fn read_received(&mut self, buffer: &mut [u8]) -> io::Result<Option<usize>> {
+        loop {
+            match self.tls.reader().read(buffer) {
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
+                // Treat a close without `close_notify` as a normal end, since many clients send
+                // none. HTTP and peer frames have lengths, so truncation is still detected.
+                Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Ok(Some(0)),
+                result => return result.map(Some),
+            }
+            if self.undecrypted.is_empty() {
+                return Ok(None);
+            }
+            let bytes = std::mem::take(&mut self.undecrypted);
+            self.decrypt(&bytes)?;
+        }
+    }
+
     fn poll_read(
         &mut self,
         context: &mut Context<'_>,
         buffer: &mut [u8],
     ) -> Poll<io::Result<usize>> {
         loop {
-            match self.tls.reader().read(buffer) {
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
-                // Treat a close without `close_notify` as a normal end, since many clients send
-                // none. HTTP and peer frames have lengths, so truncation is still detected.
-                Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
-                    return Poll::Ready(Ok(0));
-                }
-                result => return Poll::Ready(result),
+            if let Some(bytes) = self.read_received(buffer)? {
+                return Poll::Ready(Ok(bytes));
             }
-            if self.undecrypted.is_empty() {
-                ready!(self.poll_receive(context))?;
-            } else {
-                let bytes = std::mem::take(&mut self.undecrypted);
-                self.decrypt(&bytes)?;
-            }
+            ready!(self.poll_receive(context, RECEIVE_BYTES))?;
         }
     }
 

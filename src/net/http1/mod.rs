@@ -30,7 +30,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::{Request, Response, Uri, Version, header};
+use http::{HeaderValue, Request, Response, StatusCode, Uri, Version, header};
 use hyper::body::{Body as _, Frame, Incoming, SizeHint};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
@@ -156,12 +156,18 @@ impl<S: Service> Handler<'_, S> {
         self.ends_with_input.set(ends_with_input(request.uri()));
         let is_chunked = request.version() != Version::HTTP_10;
         self.is_logging_in.set(checks_password(&request));
-        let response = match self.served.access_refusal(request.uri(), request.headers()) {
+        let mut response = match self.served.access_refusal(request.uri(), request.headers()) {
             Some(refused) => refused.map(Body::Whole),
             None => self.respond(request).await,
         };
         self.is_logging_in.set(false);
         let ServedConnection { connections, control, .. } = self.served;
+        // Unlike closing an idle connection later, this cannot cross a request of the client.
+        if control.account.pool().excess_of_connections() > 0
+            && response.status() != StatusCode::SWITCHING_PROTOCOLS
+        {
+            response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
+        }
         let busy_guard = BusyGuard {
             connections: Rc::clone(connections),
             control: Rc::clone(control),

@@ -10,9 +10,9 @@ use urd_rpc::Method;
 
 use super::session::Session;
 use super::stream::Http2Stream;
-use crate::options::STREAM_BYTES;
+use crate::options::{CALLS_FLOOR_BYTES, STREAM_BYTES};
 
-/// A connection's first short calls are never refused.
+/// A connection's first short calls are refused only if they exceed its floor and the pool is exhausted.
 const ASSURED_STREAMS: usize = 4;
 /// The grant follows the number of streams down only if that many are unused, so that ordinary calls
 /// never touch the pool.
@@ -81,10 +81,10 @@ impl Session {
     fn grow_short(&mut self, head_bytes: usize) -> bool {
         let streams = self.short_streams() + 1;
         let granted_streams = self.holdings.granted_streams.max(streams);
-        let bytes = self.short_bytes(granted_streams) + head_bytes;
-        if streams <= ASSURED_STREAMS && head_bytes <= STREAM_BYTES {
-            self.holdings.short.cover(bytes);
-        } else if !self.holdings.short.try_resize(bytes) {
+        let bytes = self.short_bytes(granted_streams, head_bytes);
+        let is_assured = streams <= ASSURED_STREAMS && head_bytes <= STREAM_BYTES;
+        let short = &mut self.holdings.short;
+        if !(short.try_resize(bytes) || is_assured && short.try_cover(bytes)) {
             return false;
         }
         self.holdings.granted_streams = granted_streams;
@@ -92,13 +92,14 @@ impl Session {
         true
     }
 
-    fn short_bytes(&self, streams: usize) -> usize {
+    fn short_bytes(&self, streams: usize, new_head_bytes: usize) -> usize {
         let entry_bytes = self.streams.capacity() * size_of::<Http2Stream>();
-        streams * STREAM_BYTES + entry_bytes + self.holdings.head_bytes
+        let head_bytes = self.holdings.head_bytes + new_head_bytes;
+        (streams * STREAM_BYTES + entry_bytes + head_bytes).saturating_sub(CALLS_FLOOR_BYTES)
     }
 
     fn cover_short(&mut self) {
-        let bytes = self.short_bytes(self.holdings.granted_streams);
+        let bytes = self.short_bytes(self.holdings.granted_streams, 0);
         self.holdings.short.cover(bytes);
     }
 

@@ -333,7 +333,8 @@ impl<S: Service> Connection<'_, S> {
             session.incoming.has_long_partial_frame() && !session.must_pause_for_uploads();
         drop(session);
         let delivery = self.transport.check_progress(awaits_frame);
-        let stalls = delivery.map(|it| self.calls.state().sweep(it)).unwrap_or_default();
+        let is_paused = self.transport.is_paused();
+        let stalls = delivery.map(|it| self.calls.state().sweep(it, is_paused)).unwrap_or_default();
         for id in self.control.reaped_streams.take() {
             let event = self.calls.session().end_stalled(id);
             event.into_iter().for_each(|event| self.on_event(event));
@@ -391,9 +392,7 @@ impl<S: Service> Connection<'_, S> {
             if !self.calls.state().sender.can_reply() {
                 return Ok(Received::Blocked);
             }
-            // A connection exceeds its allowance by at most one read before it pauses.
-            let read_bytes = self.calls.state().bounds.allowance.up_to(RECEIVE_BUFFER_BYTES);
-            if read_bytes < RECEIVE_BUFFER_BYTES {
+            if self.calls.state().bounds.allowance.bytes < RECEIVE_BUFFER_BYTES {
                 self.calls.cover_buffers();
                 self.update_buffer_and_rate_limits();
                 let event = self.calls.session().receive_partial_data();
@@ -401,7 +400,8 @@ impl<S: Service> Connection<'_, S> {
                     self.on_event(event);
                 }
             }
-            if !self.has_memory_to_receive(context) {
+            let read_bytes = self.readable_bytes(context).min(RECEIVE_BUFFER_BYTES);
+            if read_bytes == 0 {
                 return Ok(Received::Paused);
             }
             if self.unread.is_empty() {
@@ -424,11 +424,11 @@ impl<S: Service> Connection<'_, S> {
     }
 
     #[inline]
-    fn has_memory_to_receive(&mut self, context: &Context<'_>) -> bool {
+    fn readable_bytes(&mut self, context: &Context<'_>) -> usize {
         let session = self.calls.state();
         let block_bytes = session.incoming.partial_block_bytes();
         if block_bytes == 0 && self.header_block.bytes() == 0 {
-            return !session.must_pause_for_uploads();
+            return session.readable_bytes();
         }
         // If the next block is already longer, it inherits the reservation.
         if block_bytes < self.header_block.bytes() {
@@ -436,7 +436,8 @@ impl<S: Service> Connection<'_, S> {
         }
         self.header_block.set_bytes(block_bytes);
         let bytes_max = header_list_bytes(session.account.pool()) as usize;
-        self.header_block.poll_room(context, 0, bytes_max).is_ready()
+        let has_room = self.header_block.poll_room(context, 0, bytes_max).is_ready();
+        if has_room { session.bounds.allowance.readable(0) } else { 0 }
     }
 
     /// Leaves the rest in `unread` once `REQUESTS_PER_POLL` is reached.

@@ -14,12 +14,14 @@ use crate::progress::Delivery;
 
 impl Session {
     /// Counts a tick for each stream that waits for its client, and returns those by their ids.
-    pub(super) fn sweep(&mut self, delivery: Delivery) -> Vec<Stall<u32>> {
+    /// `is_paused` says that the transport leaves the socket unread.
+    pub(super) fn sweep(&mut self, delivery: Delivery, is_paused: bool) -> Vec<Stall<u32>> {
         self.shrink_to_open_streams(0);
         // On a slow link a stream may wait long for its turn, in either direction. A full socket is
         // judged with the whole connection.
         let is_sending = self.sender.take_has_written_data() || delivery.is_blocked;
-        let is_receiving = self.uploads.take_progress() || self.must_pause_for_uploads();
+        let is_receiving =
+            self.uploads.take_progress() || is_paused || self.must_pause_for_uploads();
         let holds_back_requests = !is_sending && !self.has_capacity();
         let end_byte =
             delivery.written + (self.sender.buffer.len() - self.sender.sent_bytes) as u64;

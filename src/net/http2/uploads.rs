@@ -22,7 +22,6 @@ use super::failure::Http2Failure;
 use super::queue::{End, StreamQueue};
 use super::session::Session;
 use super::stream::{Admission, StreamHandle};
-use crate::options::FLOOR_BYTES;
 use crate::progress::PROGRESS_BYTES;
 
 /// The initial window of a stream, which is HTTP/2's default.
@@ -274,18 +273,18 @@ impl Session {
         self.count_arriving(slot);
     }
 
-    /// Whether the connection must leave its socket unread, because even the bytes that flow control
-    /// allows are too many. It reads on when one of its requests gets a reservation, when the service
-    /// has taken enough of them, or when others free buffers.
+    /// How many bytes the connection may read now, although flow control may allow more. It always
+    /// reads on for a request that has its reservation.
+    #[inline]
+    pub(super) fn readable_bytes(&self) -> usize {
+        let held_bytes = self.unreserved_bytes() + self.incoming.partial_frame_bytes();
+        self.bounds.allowance.readable(if self.uploads.arriving_bytes > 0 { 0 } else { held_bytes })
+    }
+
+    /// Whether the connection must leave its socket unread. It reads on when one of its requests gets
+    /// a reservation, when the service has taken enough of them, or when others free buffers.
     #[inline]
     pub(super) fn must_pause_for_uploads(&self) -> bool {
-        let buffered_bytes = self.unreserved_bytes() + self.incoming.partial_frame_bytes();
-        // Even the first read may need more than the floor, for its streams and for TLS.
-        let must_not_begin =
-            || !self.account.holds_memory_for_calls() && self.account.pool().is_flooded();
-        self.bounds.allowance.bytes <= FLOOR_BYTES
-            && self.uploads.arriving_bytes == 0
-            && (self.bounds.allowance.bytes < FLOOR_BYTES && buffered_bytes > FLOOR_BYTES
-                || must_not_begin())
+        self.readable_bytes() == 0
     }
 }

@@ -15,7 +15,7 @@ const LARGE: usize = 1_000_000;
 const CAMPAIGN: &str = "/v3electionpb.Election/Campaign";
 
 /// No tick passes, so no client counts as stalled.
-fn patient() -> Options {
+pub(super) fn patient() -> Options {
     let memory = Pool::new(POOL_BYTES as u64);
     Options { memory, tick: Duration::from_secs(3600), ..Options::default() }
 }
@@ -26,7 +26,7 @@ fn impatient() -> Options {
 }
 
 impl Server {
-    fn memory(&self) -> &Arc<Pool> {
+    pub(super) fn memory(&self) -> &Arc<Pool> {
         &self.connections.options().memory
     }
 
@@ -35,6 +35,12 @@ impl Server {
         let pool = self.memory();
         let has_room = || pool.used(kind) + left_bytes < pool.room(kind);
         std::iter::from_fn(|| has_room().then(|| Account::new(pool, 0).cover(kind, 2048))).collect()
+    }
+
+    /// Takes everything but the memory that is assured for requests.
+    pub(super) fn exhaust(&self) -> Vec<Grant> {
+        let cover = || Some(Account::new(self.memory(), 0).cover(Kind::Buffers, 2048));
+        std::iter::from_fn(cover).take_while(|grant| grant.bytes() > 0).collect()
     }
 
     /// Leaves each connection a few kilobytes of buffers.
@@ -75,7 +81,7 @@ impl Client {
     }
 }
 
-fn post(path: &str, body_bytes: usize) -> Vec<u8> {
+pub(super) fn post(path: &str, body_bytes: usize) -> Vec<u8> {
     let head = format!("POST {path} HTTP/1.1\r\nconnection: close\r\ncontent-length: {body_bytes}");
     [head.as_bytes(), b"\r\n\r\n", &vec![b' '; body_bytes]].concat()
 }
@@ -203,6 +209,45 @@ fn large_requests_over_http1_wait_for_each_other() {
         for upload in uploads {
             assert!(upload.await.ends_with(b"POST /wait 1000000\n"));
         }
+    });
+}
+
+#[test]
+fn an_admitted_connection_needs_no_more_than_the_reservations_of_its_requests() {
+    for bytes in [10, 3000, 5000, 16_000] {
+        with_server(patient(), async |server| {
+            let (mut http1, mut http2) = (server.raw().await, server.raw().await);
+            until(|| server.connections.count() == 2).await;
+            let _others = server.exhaust();
+            write(&mut http1, &post("/a", bytes)).await;
+            assert!(read_all(&mut http1).await.ends_with(format!("POST /a {bytes}\n").as_bytes()));
+            let _more = server.exhaust();
+            let calls = [call(1, RANGE, &vec![7; bytes]), call(3, RANGE, b"small")];
+            write(&mut http2, &[preface(), calls.concat()].concat()).await;
+            server.answer_held(1).await;
+            assert_eq!(server.memory().refusals(), 0);
+        });
+    }
+}
+
+#[test]
+fn more_connections_than_fit_take_turns() {
+    const CONNECTIONS: usize = 30;
+    with_server(patient(), async |server| {
+        let _others = server.fill(Kind::Connections, 10 * CONNECTION_BYTES);
+        let mut clients = Vec::new();
+        for _ in 0..CONNECTIONS {
+            let mut raw = server.raw().await;
+            write(&mut raw, b"GET /wait HTTP/1.1\r\n\r\n").await;
+            clients.push(runtime::spawn_local(async move { read_all(&mut raw).await }));
+        }
+        until(crate::connections_await_memory).await;
+        assert!(server.connections.count() < 10);
+        server.toy.http_released.set(true);
+        for client in clients {
+            assert!(client.await.ends_with(b"GET /wait 0\n"));
+        }
+        assert_eq!(server.memory().refusals(), 0);
     });
 }
 

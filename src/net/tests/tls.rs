@@ -7,8 +7,10 @@ use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
 use urd_client::tls::authority::{Authority, CertificateRequest, self_signed};
 use urd_client::tls::{MaybeTlsStream, Settings, TlsIdentity};
+use urd_memory::Kind;
 use urd_runtime as runtime;
 
+use super::memory::{patient, post};
 use super::*;
 
 /// Runs a test against a server with a self-signed certificate that the client trusts.
@@ -66,6 +68,27 @@ fn calls_of_any_size_are_answered() {
         }
         let response = client.call(TXN, b"3000000").await;
         assert_eq!(response.messages()[0].len(), 3_000_000);
+    });
+}
+
+#[test]
+fn only_a_long_record_waits_while_the_pool_is_exhausted() {
+    with_tls(patient(), |server, config| async move {
+        let mut long = server.encrypted(Arc::clone(&config)).await;
+        let mut short = server.encrypted(config).await;
+        let others = server.exhaust();
+        long.write_all(&post("/a", 30_000)).await.unwrap();
+        long.flush().await.unwrap();
+        until(|| server.memory().waiting(Kind::Work) == 1).await;
+
+        let mut responses = String::new();
+        short.write_all(&post("/a", 2000)).await.unwrap();
+        short.read_to_string(&mut responses).await.unwrap();
+        assert!(responses.ends_with("POST /a 2000\n"), "{responses}");
+        drop(others);
+        long.read_to_string(&mut responses).await.unwrap();
+        assert!(responses.ends_with("POST /a 30000\n"), "{responses}");
+        assert_eq!(server.memory().refusals(), 0);
     });
 }
 

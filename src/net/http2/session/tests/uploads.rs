@@ -63,7 +63,7 @@ fn admit(session: &mut Session) -> usize {
 /// Sweeps `ticks` times with a client that has received everything. Returns the stalled streams.
 fn stalled_after(session: &mut Session, ticks: u32) -> Vec<u32> {
     let delivery = Delivery { delivered: u64::MAX, ..Delivery::default() };
-    let stalls = (0..ticks).map(|_| session.sweep(delivery)).last().unwrap();
+    let stalls = (0..ticks).map(|_| session.sweep(delivery, false)).last().unwrap();
     stalls.iter().filter(|it| it.idle_ticks >= STALL_TICKS).map(|it| it.holder).collect()
 }
 
@@ -106,7 +106,7 @@ fn a_stream_does_not_stall_while_its_data_are_on_the_way() {
     session.begin_stream(0);
     session.send_part(0, vec![7; BYTES].into());
     for delivered in 0..100 {
-        assert!(session.sweep(Delivery { delivered, ..Delivery::default() }).is_empty());
+        assert!(session.sweep(Delivery { delivered, ..Delivery::default() }, false).is_empty());
     }
     assert_eq!(stalled_after(&mut session, STALL_TICKS), [1]);
 }
