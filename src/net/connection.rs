@@ -105,6 +105,7 @@ async fn serve_http<S: Service>(
     });
     revocation::watch(&stream, listener, control);
     let is_encrypted = stream.is_encrypted();
+    control.is_encrypted.set(is_encrypted);
     control.enter_phase(ConnectionPhase::New, connections.current_tick());
     let transport = ClientTransport::new(stream, Rc::clone(connections), Rc::clone(control));
     let Some(protocol) = detect_protocol(&transport, control).await else { return };

@@ -48,8 +48,8 @@ const LINGER_WHILE_SENDING_TIMEOUT: Duration = Duration::from_secs(30);
 /// Bounds the descriptors that abandoned probes take during a long startup.
 const HELD_AFTER_EOF_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Replaces [`Options::idle_time_min`] while memory is short, for a connection that has not begun to
-/// speak HTTP. Clients do so at once.
+/// Replaces [`Options::idle_time_min`] while memory is short, for a connection that has begun neither
+/// TLS nor HTTP. Clients do so at once.
 const UNUSED_TIME_MIN: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
@@ -69,6 +69,9 @@ pub(super) struct Control {
     /// The task has reached its per-poll limit, and is queued to be woken again.
     pub(super) has_yielded: Cell<bool>,
     pub(super) has_streams: Cell<bool>,
+    pub(super) is_encrypted: Cell<bool>,
+    /// The client's bytes stay in the socket, because a TLS record waits for memory.
+    pub(super) is_paused: Cell<bool>,
     pub(super) account: Account,
     pub(super) progress: Progress,
     pub(super) acks: Acks,
@@ -130,7 +133,7 @@ impl Control {
     /// call in progress. Pings do not count as use.
     fn idle_since(&self) -> Option<u64> {
         match self.phase.get() {
-            _ if self.must_close.get() => None,
+            _ if self.must_close.get() || self.is_paused.get() => None,
             ConnectionPhase::Http2 if !self.has_streams.get() => Some(self.last_used_tick.get()),
             ConnectionPhase::New | ConnectionPhase::Http1Idle | ConnectionPhase::Http1Body => {
                 Some(self.last_used_tick.get().max(self.last_received_tick.get()))
@@ -147,7 +150,7 @@ impl Control {
         tick: u64,
     ) -> Option<(bool, u64)> {
         let since = self.idle_since()?;
-        let was_used = self.phase.get() != ConnectionPhase::New;
+        let was_used = self.phase.get() != ConnectionPhase::New || self.is_encrypted.get();
         let time_min = if !was_used && lacks_memory {
             options.idle_time_min.min(UNUSED_TIME_MIN)
         } else {

@@ -77,7 +77,6 @@ pub(super) struct ClientTransport {
     buffers: RefCell<Grant>,
     /// A long TLS record, while it arrives.
     record: RefCell<Grant>,
-    awaits_record_memory: Cell<bool>,
     /// The most space that `hyper` or `tungstenite` has offered for a read, beyond [`HTTP1_BYTES`].
     read_buffer: RefCell<Grant>,
     /// The head of an HTTP/1.1 request, or a websocket's message.
@@ -96,7 +95,6 @@ impl ClientTransport {
             written_bytes: Cell::new(0),
             buffers: RefCell::new(control.account.grant(Kind::Buffers)),
             record: RefCell::new(control.account.grant(Kind::Work)),
-            awaits_record_memory: Cell::new(false),
             read_buffer: RefCell::new(control.account.grant(Kind::Connections)),
             arrival: RefCell::new(Arrival::new(&control.account)),
             keeps_upload: Cell::new(false),
@@ -146,7 +144,7 @@ impl ClientTransport {
         let is_in_jam = account.holds_memory_for_calls() && account.pool().is_jammed();
         let is_incomplete =
             awaits_frame || account.has_incomplete_message() || self.record.borrow().bytes() > 0;
-        progress.tick(delivery, is_incomplete && !self.is_paused(), is_in_jam);
+        progress.tick(delivery, is_incomplete && !self.control.is_paused.get(), is_in_jam);
         let idle_ticks = progress.idle_ticks();
         if idle_ticks < STALL_TICKS {
             return Some(delivery);
@@ -154,11 +152,6 @@ impl ClientTransport {
         let holder = (Rc::clone(&self.control), None);
         self.connections.report_stall(Stall { holder, idle_ticks, held: account.held() });
         None
-    }
-
-    /// Whether the client's bytes stay in the socket, because a TLS record waits for memory.
-    pub(super) fn is_paused(&self) -> bool {
-        self.awaits_record_memory.get()
     }
 
     /// Records that `hyper` or `tungstenite` has taken a whole head or message from its buffer.
@@ -260,7 +253,15 @@ impl ClientTransport {
 
     /// Takes the bytes that [`ClientTransport::poll_protocol`] left unread.
     pub(super) fn take_unread(&self) -> Vec<u8> {
-        self.unread.take().into()
+        let unread = self.unread.take();
+        self.hand_over(unread.capacity());
+        unread.into()
+    }
+
+    /// Stops covering bytes that their taker covers from now on. Both would not fit into the floor.
+    fn hand_over(&self, bytes: usize) {
+        let buffers = &mut *self.buffers.borrow_mut();
+        buffers.shrink_to(buffers.bytes().saturating_sub(bytes));
     }
 
     fn readable_bytes(&self) -> usize {
@@ -310,7 +311,7 @@ impl ClientTransport {
                 BoundedRead::LongRecord(bytes) => {
                     let waits = !record.account().holds_request()
                         && record.poll_resize(context, bytes).is_pending();
-                    self.awaits_record_memory.set(waits);
+                    self.control.is_paused.set(waits);
                     if waits {
                         return Poll::Pending;
                     }
@@ -376,6 +377,7 @@ impl ClientTransport {
             return received.map_ok(drop);
         }
         let taken = unread.len().min(bytes_max);
+        self.hand_over(taken);
         on_bytes(unread.get(..taken).unwrap_or_default());
         unread.advance(taken);
         if unread.is_empty() {

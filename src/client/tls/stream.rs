@@ -269,6 +269,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Encrypted<S> {
                 }
                 _ => self.decrypt(records)?,
             }
+            if self.arriving == ArrivingRecord::default() {
+                // `rustls` shrinks the buffer of a long record only when it tries to read again.
+                self.tls.read_tls(&mut NothingYet).ok();
+            }
             Poll::Ready(Ok(received_bytes))
         });
         // If `rustls` has queued an alert or another TLS message, send it now instead of with the
@@ -377,6 +381,14 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Encrypted<S> {
             // `poll_flush` sends them.
             Poll::Ready(Ok(())) | Poll::Pending => Poll::Ready(Ok(written)),
         }
+    }
+}
+
+struct NothingYet;
+
+impl Read for NothingYet {
+    fn read(&mut self, _: &mut [u8]) -> io::Result<usize> {
+        Err(io::ErrorKind::WouldBlock.into())
     }
 }
 

@@ -20,6 +20,9 @@ const UNUSED_STREAMS_MAX: usize = 256;
 /// An entry for streams is kept up to this number, unless memory is short.
 const KEPT_SLOTS: usize = 2048;
 
+// The table of streams begins with four entries.
+const _: () = assert!(2 * STREAM_BYTES + 4 * size_of::<Http2Stream>() <= CALLS_FLOOR_BYTES);
+
 #[derive(Debug)]
 pub(super) struct Holdings {
     /// For the short calls, and for the entries of all streams.

@@ -333,7 +333,7 @@ impl<S: Service> Connection<'_, S> {
             session.incoming.has_long_partial_frame() && !session.must_pause_for_uploads();
         drop(session);
         let delivery = self.transport.check_progress(awaits_frame);
-        let is_paused = self.transport.is_paused();
+        let is_paused = self.control.is_paused.get();
         let stalls = delivery.map(|it| self.calls.state().sweep(it, is_paused)).unwrap_or_default();
         for id in self.control.reaped_streams.take() {
             let event = self.calls.session().end_stalled(id);

@@ -225,7 +225,7 @@ fn an_admitted_connection_needs_no_more_than_the_reservations_of_its_requests() 
             let calls = [call(1, RANGE, &vec![7; bytes]), call(3, RANGE, b"small")];
             write(&mut http2, &[preface(), calls.concat()].concat()).await;
             server.answer_held(1).await;
-            assert_eq!(server.memory().refusals(), 0);
+            assert_eq!(server.memory().refusals(), 0, "{bytes}");
         });
     }
 }

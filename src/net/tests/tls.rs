@@ -81,13 +81,14 @@ fn only_a_long_record_waits_while_the_pool_is_exhausted() {
         long.flush().await.unwrap();
         until(|| server.memory().waiting(Kind::Work) == 1).await;
 
-        let mut responses = String::new();
+        let mut response = String::new();
         short.write_all(&post("/a", 2000)).await.unwrap();
-        short.read_to_string(&mut responses).await.unwrap();
-        assert!(responses.ends_with("POST /a 2000\n"), "{responses}");
+        short.read_to_string(&mut response).await.unwrap();
+        assert!(response.ends_with("POST /a 2000\n"), "{response}");
         drop(others);
-        long.read_to_string(&mut responses).await.unwrap();
-        assert!(responses.ends_with("POST /a 30000\n"), "{responses}");
+        response.clear();
+        long.read_to_string(&mut response).await.unwrap();
+        assert!(response.ends_with("POST /a 30000\n"), "{response}");
         assert_eq!(server.memory().refusals(), 0);
     });
 }
