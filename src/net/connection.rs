@@ -192,6 +192,10 @@ async fn accept_tls(
     registration: &OpenConnection,
 ) -> io::Result<ClientStream> {
     let OpenConnection { connections, control, .. } = registration;
+    if !listener.is_tls_optional {
+        // It must not look unused while it waits for other handshakes.
+        control.enter_phase(ConnectionPhase::TlsHandshake, connections.current_tick());
+    }
     let mut accepting = pin!(async {
         if listener.is_tls_optional && !begins_tls(&stream).await? {
             return Ok(ClientStream::Plain(stream));

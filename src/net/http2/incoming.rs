@@ -98,6 +98,13 @@ impl Incoming {
         self.partial_frame.capacity() > REUSED_FRAME_BYTES_MAX
     }
 
+    /// The length of such a frame, and how many of its bytes are missing.
+    pub(super) fn long_partial_frame(&self) -> Option<(usize, usize)> {
+        let head =
+            FrameHeader::parse(&self.partial_frame).filter(|_| self.has_long_partial_frame())?;
+        Some((head.length, (HEAD_BYTES + head.length).saturating_sub(self.partial_frame.len())))
+    }
+
     fn fill_frame_up_to(&mut self, bytes: usize, input: &mut &[u8]) {
         let missing = bytes.saturating_sub(self.partial_frame.len()).min(input.len());
         self.partial_frame.extend_from_slice(input.split_off(..missing).unwrap_or_default());

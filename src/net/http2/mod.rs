@@ -47,7 +47,7 @@ use urd_base::race::after;
 use urd_memory::reaper::Stall;
 use urd_memory::{Account, Grant, Kind, MemoryPlan, Pool};
 use urd_proto::http2::frame::PREFACE;
-use urd_rpc::arrival::{Arrival, SMALL_REQUEST_BYTES, long_wait_bytes};
+use urd_rpc::arrival::{Arrival, SMALL_REQUEST_BYTES, long_wait_bytes, poll_reserve};
 use urd_rpc::responses::plain;
 use urd_rpc::{Body, BodyPieces, ClientInfo, Code, Method, NOT_READY_TEXT, Scope, Service, Status};
 use urd_runtime as runtime;
@@ -111,6 +111,7 @@ pub(super) async fn serve<S: Service>(
         served: &served,
         unread,
         header_block: Arrival::new(&control.account),
+        long_frame: control.account.grant(Kind::Requests),
         awaited_buffers: control.account.grant(Kind::Buffers),
         was_blocked: true,
         waiting_requests: StreamQueue::default(),
@@ -205,6 +206,9 @@ struct Connection<'a, S> {
     /// A header block in several frames. Flow control does not cover it, so a large one waits in the
     /// socket.
     header_block: Arrival,
+    /// Lets a frame arrive that cannot be handled in parts, although buffers are short. Connections
+    /// with such frames could otherwise wait for each other.
+    long_frame: Grant,
     /// Waits in the pool while the connection lacks buffers. It keeps none.
     awaited_buffers: Grant,
     /// The last poll has left bytes in the transport's buffers.
@@ -329,8 +333,8 @@ impl<S: Service> Connection<'_, S> {
     #[cold]
     fn sweep(&mut self) {
         let session = self.calls.state();
-        let awaits_frame =
-            session.incoming.has_long_partial_frame() && !session.must_pause_for_uploads();
+        let is_reading = self.long_frame.bytes() > 0 || !session.must_pause_for_uploads();
+        let awaits_frame = session.incoming.has_long_partial_frame() && is_reading;
         drop(session);
         let delivery = self.transport.check_progress(awaits_frame);
         let is_paused = self.control.is_paused.get();
@@ -427,8 +431,19 @@ impl<S: Service> Connection<'_, S> {
     fn readable_bytes(&mut self, context: &Context<'_>) -> usize {
         let session = self.calls.state();
         let block_bytes = session.incoming.partial_block_bytes();
-        if block_bytes == 0 && self.header_block.bytes() == 0 {
-            return session.readable_bytes();
+        let has_block = block_bytes > 0 || self.header_block.bytes() > 0;
+        let readable_bytes = session.readable_bytes();
+        if !has_block
+            && (readable_bytes == 0 || self.long_frame.bytes() > 0)
+            && let Some((length, missing_bytes)) = session.incoming.long_partial_frame()
+        {
+            let is_reserved = poll_reserve(&mut self.long_frame, context, length).is_ready();
+            return if is_reserved { missing_bytes } else { 0 };
+        }
+        self.long_frame.stop_waiting();
+        self.long_frame.shrink_to(0);
+        if !has_block {
+            return readable_bytes;
         }
         // If the next block is already longer, it inherits the reservation.
         if block_bytes < self.header_block.bytes() {

@@ -437,6 +437,19 @@ fn a_request_that_was_sent_ahead_of_the_settings_passes_an_exhausted_budget() {
 }
 
 #[test]
+fn a_long_frame_of_headers_passes_although_no_buffers_are_left() {
+    with_server(patient(), async |server| {
+        let _pressure = server.fill(Kind::Buffers, 0);
+        let block = [&headers(RANGE)[..], b"\x00\x01a\x7f\x91\x4d", &[b'a'; 10_000]].concat();
+        let call = [raw_frame(1, 4, 1, &block), raw_frame(0, 1, 1, &frame(b""))].concat();
+        let mut raw = server.raw().await;
+        write(&mut raw, &[preface(), call].concat()).await;
+        server.answer_held(1).await;
+        assert_eq!(server.memory().used(Kind::Requests), 0);
+    });
+}
+
+#[test]
 fn renewals_that_cannot_be_answered_stay_in_their_stream() {
     for (window, expected) in [(0, 4), (65_535, 20)] {
         with_server(patient(), async |server| {
