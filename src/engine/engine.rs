@@ -313,8 +313,6 @@ impl Engine {
         let Self { data, plan, .. } = self;
         let obsolete_bytes = plan.obsolete_bytes();
         let memory_bytes = plan.unwritten_bytes + plan.flushing_bytes;
-        // A running merge takes its space already.
-        let merge_bytes = if plan.is_running(JobKind::Merge) { 0 } else { data.index_bytes() };
         EngineStatistics {
             // The lower bound includes `bytes_in_use`, so a status never shows more bytes in use
             // than in total.
@@ -323,7 +321,9 @@ impl Engine {
                 .max(plan.file_bytes + obsolete_bytes + memory_bytes),
             bytes_in_use: data.bytes_in_use(),
             records: data.history.kept_records + data.tables.live_keys,
-            deletion_bytes: data.tombstone_bytes() + merge_bytes,
+            tombstone_bytes: data.tombstone_bytes(),
+            index_bytes: data.index_bytes(),
+            is_merging: plan.is_running(JobKind::Merge),
             unwritten_bytes: plan.unwritten_bytes,
             flushing_bytes: plan.flushing_bytes,
             spilled_bytes: plan.spilled_bytes,

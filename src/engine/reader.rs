@@ -38,8 +38,11 @@ pub struct EngineStatistics {
     pub bytes_in_use: u64,
     /// The number of changes and table records that `bytes_in_use` counts.
     pub records: u64,
-    /// The most disk space that it takes to delete all data, and to start merging both indexes.
-    pub deletion_bytes: u64,
+    /// About the disk space that the deletion of all data would take until it is compacted.
+    pub tombstone_bytes: u64,
+    /// About the most that merges write at a time.
+    pub index_bytes: u64,
+    pub is_merging: bool,
     /// Bytes of changes in memory that wait for the next checkpoint. `flushing_bytes` counts those
     /// that a checkpoint is writing.
     pub unwritten_bytes: u64,
@@ -53,6 +56,13 @@ pub struct EngineStatistics {
     pub files: u64,
     /// The most runs on disk that one look-up may have to search.
     pub runs: u64,
+}
+
+impl EngineStatistics {
+    /// The part of `bytes` that is on the disk.
+    pub fn file_bytes(&self) -> u64 {
+        self.bytes - self.unwritten_bytes - self.flushing_bytes
+    }
 }
 
 #[derive(Default)]
@@ -301,11 +311,16 @@ impl EngineReader {
         self.history.kept_bytes + self.table_bytes
     }
 
-    /// An upper bound on the files that deleting all data would add. A deletion repeats its key in
-    /// the history and in the index, and that of a table record is no longer than the record.
+    /// A deletion repeats its key in the history and in the index, and that of a table record is no
+    /// longer than the record. The length of the live keys is not recorded, so this allows them
+    /// several times the average of all changes.
     pub(crate) fn tombstone_bytes(&self) -> u64 {
         const OVERHEAD_BYTES: u64 = 50;
-        2 * self.history.key_bytes() + OVERHEAD_BYTES * self.keys.live_keys + self.table_bytes
+        const SKEW_MAX: u64 = 4;
+        let (key_bytes, live_keys) = (self.history.key_bytes(), self.keys.live_keys);
+        let average_bytes = key_bytes.div_ceil(self.history.kept_records.max(1));
+        let live_key_bytes = key_bytes.min(SKEW_MAX * average_bytes * live_keys);
+        2 * live_key_bytes + OVERHEAD_BYTES * live_keys + self.table_bytes
     }
 
     /// About the size of both indexes without garbage.

@@ -83,6 +83,11 @@ impl Defragmenter {
         Self { requests, stage: DefragmentationStage::Idle }
     }
 
+    /// Requests a defragmentation for which no client waits.
+    pub(super) fn ask(&self) {
+        self.requests.ask();
+    }
+
     /// Begins a requested defragmentation, unless the previous one still runs or its clients still
     /// wait. True if it began.
     pub(super) fn begin(

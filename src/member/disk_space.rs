@@ -42,6 +42,9 @@ const SNAPSHOT_RETRY: Duration = Duration::from_secs(60);
 /// have replaced since the one before.
 const RECLAIMING_CHECKPOINTS: u32 = 5;
 
+/// A full disk is defragmented whenever the data has shrunk by this much.
+const DEFRAGMENTED_BYTES_MIN: u64 = 1 << 20;
+
 /// Why a file could not be written.
 struct Lack {
     error: String,
@@ -72,6 +75,8 @@ pub(super) struct DiskSpace {
     reserve_lack: Option<Lack>,
     /// The space for the store's files and the reserve together, when it was last measured.
     capacity_bytes: Option<u64>,
+    /// The most data since the last defragmentation of a full disk.
+    peak_bytes_in_use: u64,
     /// The checkpoints that have ended since one of those three began.
     fruitless_checkpoints: u32,
     is_restoring_reserve: bool,
@@ -206,13 +211,20 @@ impl DiskSpace {
         self.is_restoring_reserve
     }
 
+    pub(super) fn wanted_reserve_bytes(&self, sizes: &EngineStatistics) -> u64 {
+        reserve::wanted_bytes(sizes, self.lacks_reserve())
+    }
+
     /// Creates the reserve for a store that was just opened, which has removed it.
     pub(super) fn restore_reserve<D: Disk>(
         &mut self,
         world: &impl World<Disk = D>,
         disk: &D,
-        reserve_bytes: u64,
+        driver: &mut MemberDriver<D>,
     ) {
+        let sizes = driver.statistics();
+        self.capacity_bytes.get_or_insert(driver.log().disk_free_bytes() + sizes.file_bytes());
+        let reserve_bytes = self.wanted_reserve_bytes(&sizes);
         if reserve::is_needed(reserve_bytes) && !self.is_restoring_reserve {
             self.is_restoring_reserve = true;
             let disk = disk.clone();
@@ -224,8 +236,7 @@ impl DiskSpace {
 
     pub(super) fn record_reserve(&mut self, headroom: &Headroom, sizes: &EngineStatistics) {
         self.is_restoring_reserve = false;
-        let file_bytes = sizes.bytes - sizes.unwritten_bytes - sizes.flushing_bytes;
-        self.capacity_bytes = headroom.as_ref().ok().map(|bytes| bytes.saturating_add(file_bytes));
+        self.capacity_bytes = headroom.as_ref().ok().map(|bytes| bytes + sizes.file_bytes());
         self.reserve_lack = headroom.as_ref().err().map(Lack::of_reserve);
         self.report_change(None);
     }
@@ -234,11 +245,22 @@ impl DiskSpace {
     /// add enough data to use up the reserve.
     #[inline]
     pub(super) fn watch_growth(&mut self, sizes: &EngineStatistics) {
-        let wanted_bytes = reserve::wanted_bytes(sizes);
+        let wanted_bytes = self.wanted_reserve_bytes(sizes);
         let is_outgrown = |capacity: &mut u64| sizes.bytes + wanted_bytes > *capacity;
         if reserve::is_needed(wanted_bytes) && self.capacity_bytes.take_if(is_outgrown).is_some() {
             self.reserve_lack = Some(Lack::of_reserve(&io::ErrorKind::StorageFull.into()));
         }
+    }
+
+    /// Whether to begin a defragmentation. Files are otherwise copied only once they are mostly
+    /// garbage, so a smaller deletion would not end a lack of space.
+    pub(super) fn take_defragmentation_due(&mut self, bytes_in_use: u64) -> bool {
+        let has_shrunk = bytes_in_use + DEFRAGMENTED_BYTES_MIN <= self.peak_bytes_in_use;
+        let is_due = has_shrunk && self.lacks_reserve();
+        if is_due || bytes_in_use > self.peak_bytes_in_use {
+            self.peak_bytes_in_use = bytes_in_use;
+        }
+        is_due
     }
 
     /// Records the end of a checkpoint, with its error if it found no space. Call

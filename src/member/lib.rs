@@ -232,7 +232,7 @@ impl<W: World> Member<W> {
             settings,
             driver,
         };
-        member.upkeep.restore_reserve(&member.world, &member.driver);
+        member.upkeep.restore_reserve(&member.world, &mut member.driver);
         // A member that was removed before this start runs only until its peers know of the
         // removal.
         if member.driver.node().is_leaving() {

@@ -108,9 +108,9 @@ impl<D: Disk> MemberUpkeep<D> {
     pub(super) fn restore_reserve(
         &mut self,
         world: &impl World<Disk = D>,
-        driver: &MemberDriver<D>,
+        driver: &mut MemberDriver<D>,
     ) {
-        self.space.restore_reserve(world, &self.disk, reserve::wanted_bytes(&driver.statistics()));
+        self.space.restore_reserve(world, &self.disk, driver);
     }
 
     /// The log that is kept for lagging members gives way to anything else that needs its space.
@@ -160,6 +160,9 @@ impl<D: Disk> MemberUpkeep<D> {
         allows_merges: bool,
     ) -> Option<Instant> {
         let now = world.now();
+        if self.space.take_defragmentation_due(driver.statistics().bytes_in_use) {
+            self.defragmentation.ask();
+        }
         if self.defragmentation.begin(now, world, driver) {
             // A requested defragmentation ends the pause of merges after a full disk.
             self.merges_paused_until = None;
@@ -175,7 +178,7 @@ impl<D: Disk> MemberUpkeep<D> {
                 merges: allows_merges && self.may_merge(now, &sizes),
             };
             let Some(job) = driver.next_job(allowed) else { break };
-            self.spawn_job(now, world, job, reserve::wanted_bytes(&sizes));
+            self.spawn_job(now, world, job, self.space.wanted_reserve_bytes(&sizes));
         }
         let waits_for_watchers = pending_compaction != allowed_compaction;
         RarePath::CompactionWaitsForWatchers.mark_test_coverage_if(waits_for_watchers);
@@ -198,7 +201,7 @@ impl<D: Disk> MemberUpkeep<D> {
         };
         let runs_max = if self.may_merge(now, &sizes) { bounds.runs } else { u64::MAX };
         while let Some(job) = driver.next_job_within_entry(spill_bytes, runs_max) {
-            self.spawn_job(now, world, job, reserve::wanted_bytes(&sizes));
+            self.spawn_job(now, world, job, self.space.wanted_reserve_bytes(&sizes));
         }
     }
 

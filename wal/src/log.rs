@@ -338,6 +338,11 @@ impl<D: Disk> Log<D> {
         self.waiters.may_wait.set(true);
     }
 
+    /// The free space on the disk, as measured when the log was opened or since.
+    pub fn disk_free_bytes(&self) -> u64 {
+        self.retained.free_bytes
+    }
+
     /// The last I/O error, if writes are waiting because the disk is full. Meanwhile
     /// [`Log::has_space`] is false.
     pub fn waits_for_space(&self) -> Option<String> {

@@ -89,10 +89,12 @@ fn a_restart_on_a_full_volume_admits_no_more_data() {
 fn one_deletion_frees_a_volume_that_is_full_of_long_keys() {
     let revoke = Command::LeaseRevoke(LeaseRevokeRequest { id: 7 });
     let all = DeleteRangeRequest { key: "0".into(), range_end: "a".into(), prev_kv: false };
+    let delete_range = Command::DeleteRange(all);
     for (mebibytes, heap_mebibytes, key_bytes, lease, delete) in [
-        (100, 64, 500, 7, &revoke),
+        (60, 64, 4000, 7, &revoke),
         (200, 5, 500, 7, &revoke),
-        (200, 5, 500, 0, &Command::DeleteRange(all)),
+        (60, 64, 4000, 0, &delete_range),
+        (200, 5, 500, 0, &delete_range),
         (500, 5, 2000, 7, &revoke),
     ] {
         let mut node = member_with(mebibytes);
@@ -117,6 +119,23 @@ fn one_deletion_frees_a_volume_that_is_full_of_long_keys() {
         node.run_for(6 * ELECTION_TIMEOUT);
         assert!(!node.member.health.refuses_growth, "{mebibytes} MiB, lease {lease}");
     }
+}
+
+#[test]
+fn deleting_a_fifth_of_each_file_frees_a_full_volume() {
+    let mut node = member_with(120);
+    let mut count = 0;
+    while !node.member.health.refuses_growth {
+        put_large(&mut node, count);
+        count += 1;
+    }
+    for number in (0..count).step_by(5) {
+        let key = format!("key/{number}").into();
+        apply(&mut node, &Command::DeleteRange(DeleteRangeRequest { key, ..Default::default() }));
+    }
+    compact(&mut node);
+    node.run_for(10 * ELECTION_TIMEOUT);
+    assert!(!node.member.health.refuses_growth);
 }
 
 #[test]
