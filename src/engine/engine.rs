@@ -10,7 +10,6 @@ use crate::change::ChangeId;
 use crate::damage::Checked;
 use crate::history::{History, HistoryChange};
 use crate::index::{ALL_COMPACTED, CachedLookUps, Index, MemoryMerges};
-use crate::job::JobKind;
 use crate::plan::JobPlan;
 use crate::reader::{EngineReader, EngineSnapshot, EngineStatistics, table_record_bytes};
 use crate::run::IndexEntry;
@@ -322,8 +321,7 @@ impl Engine {
             bytes_in_use: data.bytes_in_use(),
             records: data.history.kept_records + data.tables.live_keys,
             tombstone_bytes: data.tombstone_bytes(),
-            index_bytes: data.index_bytes(),
-            is_merging: plan.is_running(JobKind::Merge),
+            copied_bytes_max: data.copied_bytes_max(),
             unwritten_bytes: plan.unwritten_bytes,
             flushing_bytes: plan.flushing_bytes,
             spilled_bytes: plan.spilled_bytes,

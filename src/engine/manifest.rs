@@ -36,6 +36,8 @@ pub(crate) struct Manifest {
     compacted_before: Revision,
     kept_bytes: u64,
     table_bytes: u64,
+    /// Format 4 does not record it.
+    live_key_bytes: Option<u64>,
 }
 
 /// The format version in the first bytes of a checkpoint file. `None` without the magic bytes.
@@ -61,6 +63,7 @@ impl Manifest {
             compacted_before: data.history.compacted_before,
             kept_bytes: data.history.kept_bytes,
             table_bytes: data.table_bytes,
+            live_key_bytes: Some(data.keys.live_key_bytes),
         }
     }
 
@@ -99,6 +102,9 @@ impl Manifest {
             );
             put_numbers(&mut body, &dead.bits);
         }
+        if self.format == FileFormat::BlockChecksums {
+            put_numbers(&mut body, &[self.live_key_bytes.unwrap_or(NUMBER_LIMIT - 1)]);
+        }
         FileChecksummer::default().finish(body)
     }
 
@@ -118,13 +124,23 @@ impl Manifest {
         let [checkpoint_number, compacted_before, kept_bytes, table_bytes, file_count] =
             input.numbers()?;
         let files = (0..file_count).map(|_| decode_file(&mut input)).collect::<Option<Vec<_>>>()?;
+        let live_key_bytes =
+            if format == FileFormat::BlockChecksums { Some(input.u64()?) } else { None };
         let largest_counter =
             checkpoint_number.max(compacted_before).max(kept_bytes).max(table_bytes);
         if largest_counter >= NUMBER_LIMIT || !files.is_sorted_by_key(|file| file.role) {
             return None;
         }
         let compacted_before = Revision(compacted_before.cast_signed());
-        Some(Self { files, checkpoint_number, format, compacted_before, kept_bytes, table_bytes })
+        Some(Self {
+            files,
+            checkpoint_number,
+            format,
+            compacted_before,
+            kept_bytes,
+            table_bytes,
+            live_key_bytes,
+        })
     }
 
     /// Builds a reader from `blobs`, the files that this manifest lists. `manifest_blob` is the
@@ -145,7 +161,7 @@ impl Manifest {
         let build_index = |runs| {
             Index::from_runs(runs).ok_or_else(|| manifest_blob.damage(0, "a run is missing"))
         };
-        Ok(EngineReader {
+        let mut data = EngineReader {
             keys: build_index(parsed.keys)?,
             tables: build_index(parsed.tables)?,
             history: History::from_segments(parsed.history, self.kept_bytes, self.compacted_before),
@@ -153,7 +169,10 @@ impl Manifest {
             expects_scattered_reads: Arc::default(),
             sizes: EngineSizes::default(),
             format: self.format,
-        })
+        };
+        data.keys.live_key_bytes = self.live_key_bytes.unwrap_or(u64::MAX);
+        data.bound_live_key_bytes();
+        Ok(data)
     }
 }
 

@@ -40,9 +40,8 @@ pub struct EngineStatistics {
     pub records: u64,
     /// About the disk space that the deletion of all data would take until it is compacted.
     pub tombstone_bytes: u64,
-    /// About the most that merges write at a time.
-    pub index_bytes: u64,
-    pub is_merging: bool,
+    /// About the most that merges and rewrites write at a time.
+    pub copied_bytes_max: u64,
     /// Bytes of changes in memory that wait for the next checkpoint. `flushing_bytes` counts those
     /// that a checkpoint is writing.
     pub unwritten_bytes: u64,
@@ -311,21 +310,24 @@ impl EngineReader {
         self.history.kept_bytes + self.table_bytes
     }
 
-    /// A deletion repeats its key in the history and in the index, and that of a table record is no
-    /// longer than the record. The length of the live keys is not recorded, so this allows them
-    /// several times the average of all changes.
-    pub(crate) fn tombstone_bytes(&self) -> u64 {
-        const OVERHEAD_BYTES: u64 = 50;
-        const SKEW_MAX: u64 = 4;
-        let (key_bytes, live_keys) = (self.history.key_bytes(), self.keys.live_keys);
-        let average_bytes = key_bytes.div_ceil(self.history.kept_records.max(1));
-        let live_key_bytes = key_bytes.min(SKEW_MAX * average_bytes * live_keys);
-        2 * live_key_bytes + OVERHEAD_BYTES * live_keys + self.table_bytes
+    /// The history has each live key at least once.
+    pub(crate) fn bound_live_key_bytes(&mut self) {
+        let bytes_max = if self.keys.live_keys == 0 { 0 } else { self.history.key_bytes() };
+        self.keys.live_key_bytes = self.keys.live_key_bytes.min(bytes_max);
     }
 
-    /// About the size of both indexes without garbage.
-    pub(crate) fn index_bytes(&self) -> u64 {
-        self.bytes_without_garbage().saturating_sub(self.history.kept_record_bytes)
+    /// A deletion repeats its key in the history and in the index, and that of a table record is no
+    /// longer than the record.
+    pub(crate) fn tombstone_bytes(&self) -> u64 {
+        const OVERHEAD_BYTES: u64 = 50;
+        2 * self.keys.live_key_bytes + OVERHEAD_BYTES * self.keys.live_keys + self.table_bytes
+    }
+
+    /// Merges may copy both indexes while a rewrite fills one file.
+    pub(crate) fn copied_bytes_max(&self) -> u64 {
+        let record_bytes = self.history.kept_record_bytes;
+        let index_bytes = self.bytes_without_garbage().saturating_sub(record_bytes);
+        index_bytes + record_bytes.min(self.sizes.file_segment_bytes)
     }
 }
 

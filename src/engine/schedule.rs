@@ -288,6 +288,7 @@ impl Engine {
             for part in compaction.install(&mut self.data.history) {
                 self.plan.schedule_deletion(FileRole::History, &part.segment.blob);
             }
+            self.data.bound_live_key_bytes();
         }
         if matches!(kind, JobKind::Checkpoint | JobKind::Spill) {
             self.end_flush(result.is_ok());

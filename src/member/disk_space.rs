@@ -211,10 +211,6 @@ impl DiskSpace {
         self.is_restoring_reserve
     }
 
-    pub(super) fn wanted_reserve_bytes(&self, sizes: &EngineStatistics) -> u64 {
-        reserve::wanted_bytes(sizes, self.lacks_reserve())
-    }
-
     /// Creates the reserve for a store that was just opened, which has removed it.
     pub(super) fn restore_reserve<D: Disk>(
         &mut self,
@@ -223,9 +219,12 @@ impl DiskSpace {
         driver: &mut MemberDriver<D>,
     ) {
         let sizes = driver.statistics();
-        self.capacity_bytes.get_or_insert(driver.log().disk_free_bytes() + sizes.file_bytes());
-        let reserve_bytes = self.wanted_reserve_bytes(&sizes);
-        if reserve::is_needed(reserve_bytes) && !self.is_restoring_reserve {
+        let reserve_bytes = reserve::wanted_bytes(&sizes);
+        if !reserve::is_needed(reserve_bytes) {
+            // The log has yet to take its share. Too low a guess costs only an early checkpoint.
+            let free_bytes = driver.log().disk_free_bytes() / 2;
+            self.capacity_bytes.get_or_insert(free_bytes + sizes.file_bytes());
+        } else if !self.is_restoring_reserve {
             self.is_restoring_reserve = true;
             let disk = disk.clone();
             world.spawn(async move {
@@ -241,13 +240,22 @@ impl DiskSpace {
         self.report_change(None);
     }
 
-    /// Begins a shortage once the store has outgrown the space that was measured. One checkpoint can
-    /// add enough data to use up the reserve.
+    /// What neither the store nor its reserve needs. `None` if that is unknown, or if there is no reserve.
     #[inline]
-    pub(super) fn watch_growth(&mut self, sizes: &EngineStatistics) {
-        let wanted_bytes = self.wanted_reserve_bytes(sizes);
-        let is_outgrown = |capacity: &mut u64| sizes.bytes + wanted_bytes > *capacity;
-        if reserve::is_needed(wanted_bytes) && self.capacity_bytes.take_if(is_outgrown).is_some() {
+    fn spare_bytes(&self, sizes: &EngineStatistics) -> Option<u64> {
+        let wanted_bytes = reserve::wanted_bytes(sizes);
+        let capacity_bytes = self.capacity_bytes.or(self.is_reserve_missing().then_some(0))?;
+        reserve::is_needed(wanted_bytes)
+            .then(|| capacity_bytes.saturating_sub(sizes.bytes + wanted_bytes))
+    }
+
+    /// Keeps the log and the store out of the reserve between two measurements, since one segment or
+    /// one checkpoint can use it up.
+    #[inline]
+    pub(super) fn watch_growth(&mut self, driver: &mut MemberDriver<impl Disk>) {
+        let spare_bytes = self.spare_bytes(&driver.statistics());
+        driver.log().set_spare_bytes(spare_bytes);
+        if spare_bytes == Some(0) && self.capacity_bytes.take().is_some() {
             self.reserve_lack = Some(Lack::of_reserve(&io::ErrorKind::StorageFull.into()));
         }
     }

@@ -68,7 +68,7 @@ impl<W: World> Member<W> {
         self.reads.request_index(&self.world, &self.settings, &mut self.driver);
         self.queue_own_proposals(&mut next_pass)?;
         self.replicate(&mut results, &mut next_pass)?;
-        self.upkeep.space.watch_growth(&self.driver.statistics());
+        self.upkeep.space.watch_growth(&mut self.driver);
         // Large puts could fill the log before the next tick, and grants the memory for leases.
         let Condition { lacks_reserve, has_leases_max, .. } = self.health.condition;
         if self.upkeep.lacks_reserve(&self.driver) != lacks_reserve

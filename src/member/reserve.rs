@@ -25,11 +25,10 @@ const FILE_BYTES_MAX: u64 = 128 << 20;
 /// The space in the reserve's file and beside it, or why that is too little.
 pub type Headroom = io::Result<u64>;
 
-/// Enough to delete everything beside a merge, whose inputs stay until the deletion has ended. A running
-/// merge has that space already, but must not make a reserve that `is_lacking` look complete.
-pub(super) fn wanted_bytes(sizes: &EngineStatistics, is_lacking: bool) -> u64 {
-    let merge_bytes = if sizes.is_merging && !is_lacking { 0 } else { sizes.index_bytes };
-    sizes.bytes_in_use.min(FILE_BYTES_MAX).max(sizes.tombstone_bytes + merge_bytes)
+/// Enough to delete everything beside merges and a rewrite, whose inputs stay until the deletion is in a
+/// checkpoint.
+pub(super) fn wanted_bytes(sizes: &EngineStatistics) -> u64 {
+    sizes.bytes_in_use.min(FILE_BYTES_MAX).max(sizes.tombstone_bytes + sizes.copied_bytes_max)
 }
 
 pub(super) fn is_needed(wanted_bytes: u64) -> bool {

@@ -178,7 +178,7 @@ impl<D: Disk> MemberUpkeep<D> {
                 merges: allows_merges && self.may_merge(now, &sizes),
             };
             let Some(job) = driver.next_job(allowed) else { break };
-            self.spawn_job(now, world, job, self.space.wanted_reserve_bytes(&sizes));
+            self.spawn_job(now, world, job, reserve::wanted_bytes(&sizes));
         }
         let waits_for_watchers = pending_compaction != allowed_compaction;
         RarePath::CompactionWaitsForWatchers.mark_test_coverage_if(waits_for_watchers);
@@ -201,7 +201,7 @@ impl<D: Disk> MemberUpkeep<D> {
         };
         let runs_max = if self.may_merge(now, &sizes) { bounds.runs } else { u64::MAX };
         while let Some(job) = driver.next_job_within_entry(spill_bytes, runs_max) {
-            self.spawn_job(now, world, job, self.space.wanted_reserve_bytes(&sizes));
+            self.spawn_job(now, world, job, reserve::wanted_bytes(&sizes));
         }
     }
 

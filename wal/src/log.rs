@@ -544,8 +544,17 @@ impl<D: Disk> Log<D> {
         })
     }
 
+    /// Tells the log that the owner needs all but `bytes` of the free space. `None` if it needs none.
+    pub fn set_spare_bytes(&mut self, bytes: Option<u64>) {
+        self.retained.spare_bytes = bytes;
+    }
+
+    fn spare_bytes(&self) -> u64 {
+        self.retained.free_bytes.min(self.retained.spare_bytes.unwrap_or(u64::MAX))
+    }
+
     fn is_space_scarce(&self) -> bool {
-        self.retained.free_bytes < AMPLE_FREE_SEGMENTS * u64::from(self.options.segment_bytes)
+        self.spare_bytes() < AMPLE_FREE_SEGMENTS * u64::from(self.options.segment_bytes)
     }
 
     /// The size for a new segment. It is the full size, and so that of the spares, once an earlier
@@ -563,8 +572,8 @@ impl<D: Disk> Log<D> {
         while next_bytes < full_bytes {
             let fits =
                 self.files.awaited_bytes.get() <= options::write_bytes_max(next_bytes, block_bytes);
-            let may_double = is_scarce
-                && 2 * u64::from(next_bytes) <= self.retained.free_bytes / SCARCE_SPACE_DIVISOR;
+            let may_double =
+                is_scarce && 2 * u64::from(next_bytes) <= self.spare_bytes() / SCARCE_SPACE_DIVISOR;
             if fits && !may_double {
                 return next_bytes;
             }

@@ -39,6 +39,8 @@ pub(crate) struct Index {
     buffer_slots: Vec<[u8; 4]>,
     buffer_cells: Vec<u8>,
     pub(crate) live_keys: u64,
+    /// The total length of those keys. It can be too high for data that were in format 4.
+    pub(crate) live_key_bytes: u64,
     /// Identifies this index and its snapshots by pointer equality, so that key look-ups made in
     /// another index are not reused.
     pub(crate) identity: Arc<()>,
@@ -68,6 +70,7 @@ impl Index {
             buffer_slots: self.buffer_slots.clone(),
             buffer_cells: self.buffer_cells.clone(),
             live_keys: self.live_keys,
+            live_key_bytes: self.live_key_bytes,
             identity: Arc::clone(&self.identity),
             cached_look_ups: None,
         }

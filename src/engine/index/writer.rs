@@ -78,6 +78,9 @@ impl Index {
         entry.encode(&mut self.buffer_cells);
         let live_keys = self.live_keys.checked_add_signed(entry.live_key_delta());
         self.live_keys = live_keys.expect("invariant: a key is deleted only while it is live");
+        let added_bytes = entry.live_key_delta() * entry.key.len() as i64;
+        let live_key_bytes = self.live_key_bytes.saturating_add_signed(added_bytes);
+        self.live_key_bytes = if self.live_keys == 0 { 0 } else { live_key_bytes };
     }
 
     #[inline]

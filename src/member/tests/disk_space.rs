@@ -1,5 +1,6 @@
 //! Small and full volumes.
 
+use bytes::Bytes;
 use urd_base::limits;
 use urd_proto::etcdserverpb::request_op::Request;
 use urd_proto::etcdserverpb::{
@@ -83,41 +84,62 @@ fn a_restart_on_a_full_volume_admits_no_more_data() {
     assert!(!node.member.health.refuses_growth);
 }
 
-/// Deleting such keys takes as much space as they have. The largest volume needs more than the
-/// reserve's file.
+/// Fills a volume with keys whose deletion takes about as much space as they have, and frees it again.
+fn fill_and_delete(seed: u64) {
+    let mut random = fastrand::Rng::with_seed(seed);
+    // Only the large volumes need more than the reserve's file, and allow large log segments.
+    let mebibytes = if seed % 4 == 3 { random.u64(300..600) } else { random.u64(60..200) };
+    let key_bytes = 500 << random.u32(0..6);
+    let value = Bytes::from(vec![7; random.usize(0..3) * key_bytes / 4]);
+    let lease = if random.bool() { 7 } else { 0 };
+    let heap_bytes = [3, 5, 20, 64][random.usize(..4)] << 20;
+    let mut node = member_with(mebibytes);
+    let limit_memory = |node: &mut Node| {
+        let bounds = &mut node.member.settings.bounds;
+        bounds.heap_bytes = heap_bytes;
+        node.member.upkeep.checkpoints = Checkpoints::new(u64::MAX, *bounds, seed);
+    };
+    limit_memory(&mut node);
+    apply(&mut node, &Command::LeaseGrant(LeaseGrantRequest { id: 7, ttl: 9999 }));
+    if random.bool() {
+        // Old versions of a short key say nothing about the length of the live keys.
+        let mut batch = BatchBuilder::default();
+        (0..30_000).for_each(|_| batch.append_command(&put(0)));
+        let request = ShardRequest::Propose { key: 0, since: node.world().now(), batch };
+        node.receive(MemberEvent::Request { shard: 0, request });
+        node.world().shard_responses.take();
+    }
+    while !node.member.health.refuses_growth {
+        let mut put = || {
+            let key = format!("{:020}", random.u64(..)).repeat(key_bytes / 20).into();
+            let put = PutRequest { key, value: value.clone(), lease, ..PutRequest::default() };
+            RequestOp { request: Some(Request::RequestPut(put)) }
+        };
+        let success = (0..1_000_000 / key_bytes).map(|_| put()).collect();
+        apply(&mut node, &Command::Txn(TxnRequest { success, ..TxnRequest::default() }));
+    }
+    let used_mebibytes = node.member.driver.statistics().bytes >> 20;
+    assert!(used_mebibytes > mebibytes / 8, "only {used_mebibytes} of {mebibytes} MiB are used");
+    if random.bool() {
+        let tombstone_bytes = node.member.driver.statistics().tombstone_bytes;
+        node = member_on(node.disk.clone());
+        assert_eq!(node.member.driver.statistics().tombstone_bytes, tombstone_bytes);
+        limit_memory(&mut node);
+    }
+    let all = DeleteRangeRequest { key: "0".into(), range_end: "a".into(), prev_kv: false };
+    let revoke = Command::LeaseRevoke(LeaseRevokeRequest { id: 7 });
+    apply(&mut node, &if lease == 0 { Command::DeleteRange(all) } else { revoke });
+    node.run_for(random.u32(0..4) * ELECTION_TIMEOUT);
+    compact(&mut node);
+    node.run_for(15 * ELECTION_TIMEOUT);
+    assert!(!node.member.health.refuses_growth, "{:?}", node.member.driver.statistics());
+}
+
 #[test]
 fn one_deletion_frees_a_volume_that_is_full_of_long_keys() {
-    let revoke = Command::LeaseRevoke(LeaseRevokeRequest { id: 7 });
-    let all = DeleteRangeRequest { key: "0".into(), range_end: "a".into(), prev_kv: false };
-    let delete_range = Command::DeleteRange(all);
-    for (mebibytes, heap_mebibytes, key_bytes, lease, delete) in [
-        (60, 64, 4000, 7, &revoke),
-        (200, 5, 500, 7, &revoke),
-        (60, 64, 4000, 0, &delete_range),
-        (200, 5, 500, 0, &delete_range),
-        (500, 5, 2000, 7, &revoke),
-    ] {
-        let mut node = member_with(mebibytes);
-        let bounds = &mut node.member.settings.bounds;
-        bounds.heap_bytes = heap_mebibytes << 20;
-        node.member.upkeep.checkpoints = Checkpoints::new(u64::MAX, *bounds, 1);
-        apply(&mut node, &Command::LeaseGrant(LeaseGrantRequest { id: 7, ttl: 9999 }));
-        let mut keys = (0..).map(|number| format!("{number:08}").repeat(key_bytes / 8).into());
-        while !node.member.health.refuses_growth {
-            let put = |key| Request::RequestPut(PutRequest { key, lease, ..PutRequest::default() });
-            let ops = keys.by_ref().map(|key| RequestOp { request: Some(put(key)) });
-            let success = ops.take(500_000 / key_bytes).collect();
-            apply(&mut node, &Command::Txn(TxnRequest { success, ..TxnRequest::default() }));
-        }
-        let file_mebibytes = node.member.driver.statistics().bytes >> 20;
-        assert!(
-            file_mebibytes > mebibytes / 5,
-            "only {file_mebibytes} of {mebibytes} MiB are used"
-        );
-        apply(&mut node, delete);
-        compact(&mut node);
-        node.run_for(6 * ELECTION_TIMEOUT);
-        assert!(!node.member.health.refuses_growth, "{mebibytes} MiB, lease {lease}");
+    for seed in 0..8 {
+        println!("seed {seed}");
+        fill_and_delete(seed);
     }
 }
 

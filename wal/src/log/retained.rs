@@ -37,6 +37,8 @@ pub(super) struct Retained {
     pub(super) unread: UnreadSegments,
     /// Measured at the opening, for each new segment, and after each [`Log::retain`] that leaves files.
     pub(super) free_bytes: u64,
+    /// See [`Log::set_spare_bytes`].
+    pub(super) spare_bytes: Option<u64>,
     pub(super) needs_free_bytes: bool,
     pub(super) released: Vec<SegmentId>,
 }
