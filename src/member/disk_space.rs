@@ -42,7 +42,7 @@ const SNAPSHOT_RETRY: Duration = Duration::from_secs(60);
 /// have replaced since the one before.
 const RECLAIMING_CHECKPOINTS: u32 = 5;
 
-/// A full disk is defragmented whenever the data has shrunk by this much.
+/// A full disk is defragmented once, and again whenever the data has shrunk by this much.
 const DEFRAGMENTED_BYTES_MIN: u64 = 1 << 20;
 
 /// Why a file could not be written.
@@ -75,8 +75,8 @@ pub(super) struct DiskSpace {
     reserve_lack: Option<Lack>,
     /// The space for the store's files and the reserve together, when it was last measured.
     capacity_bytes: Option<u64>,
-    /// The most data since the last defragmentation of a full disk.
-    peak_bytes_in_use: u64,
+    /// The most data since the last defragmentation. `None` until the disk is full.
+    peak_bytes_in_use: Option<u64>,
     /// The checkpoints that have ended since one of those three began.
     fruitless_checkpoints: u32,
     is_restoring_reserve: bool,
@@ -263,11 +263,13 @@ impl DiskSpace {
     /// Whether to begin a defragmentation. Files are otherwise copied only once they are mostly
     /// garbage, so a smaller deletion would not end a lack of space.
     pub(super) fn take_defragmentation_due(&mut self, bytes_in_use: u64) -> bool {
-        let has_shrunk = bytes_in_use + DEFRAGMENTED_BYTES_MIN <= self.peak_bytes_in_use;
-        let is_due = has_shrunk && self.lacks_reserve();
-        if is_due || bytes_in_use > self.peak_bytes_in_use {
-            self.peak_bytes_in_use = bytes_in_use;
+        if !self.lacks_reserve() || bytes_in_use < DEFRAGMENTED_BYTES_MIN {
+            self.peak_bytes_in_use = None;
+            return false;
         }
+        let has_shrunk = |peak| bytes_in_use + DEFRAGMENTED_BYTES_MIN <= peak;
+        let is_due = self.peak_bytes_in_use.is_none_or(has_shrunk);
+        self.peak_bytes_in_use = self.peak_bytes_in_use.filter(|_| !is_due).max(Some(bytes_in_use));
         is_due
     }
 

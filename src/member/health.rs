@@ -68,10 +68,14 @@ impl Health {
         self.has_serving_peer =
             survey.reached.values().filter_map(|peer| peer.condition).any(|it| it.is_serving);
         let reached = || driver.members().voter_ids().filter(|id| !survey.unreached.contains(id));
+        let is_starting = !self.serving.may_serve();
+        // After a restart of all members, the first to serve must not count on the others.
+        let lacks_own_reserve =
+            upkeep.lacks_reserve(driver) || is_starting && upkeep.space.is_reserve_missing();
         let lacks_reserve = |id: &MemberId| match survey.reached.get(id) {
             Some(peer) => peer.condition.is_some_and(|it| it.lacks_reserve),
             // The survey lists all members but this one.
-            None => upkeep.lacks_reserve(driver),
+            None => lacks_own_reserve,
         };
         let reached_voters = reached().count() as u32;
         let reached_without_reserve = reached().filter(lacks_reserve).count() as u32;
@@ -90,7 +94,6 @@ impl Health {
         }
         self.refuses_leases = full_voter.is_some();
         let Condition { is_stopping, .. } = self.condition;
-        let is_starting = !self.serving.may_serve();
         let is_closed = |id: &MemberId| match survey.reached.get(id) {
             Some(peer) => peer.condition.is_some_and(|it| it.is_starting || it.is_stopping),
             None => is_starting || is_stopping,
@@ -110,9 +113,7 @@ impl Health {
                 && self.serving.may_serve()
                 && driver.node().can_read()
                 && !delays_clients,
-            // After a restart of all members, the first to serve must not count on the others.
-            lacks_reserve: upkeep.lacks_reserve(driver)
-                || is_starting && upkeep.space.is_reserve_missing(),
+            lacks_reserve: lacks_own_reserve,
             is_starting,
             declines_snapshots: upkeep.space.declines_snapshots(world.now()),
             has_leases_max,

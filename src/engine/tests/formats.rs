@@ -200,3 +200,23 @@ fn a_conversion_that_meets_damage_is_dropped() {
     assert!(engine.keys.runs.iter().all(|run| run.salt.is_some()));
     assert!(engine.check().is_err());
 }
+
+#[test]
+fn the_length_of_the_live_keys_is_stored_in_format_5_and_bounded_in_format_4() {
+    for has_format_5 in [false, true] {
+        let disk = MemoryDisk::new(4096);
+        let mut engine = open_small(&disk).unwrap();
+        if has_format_5 {
+            engine.use_block_checksums();
+        }
+        fill(&mut engine, &mut Model::default(), &disk, &mut Rng::with_seed(1));
+        let snapshot = engine.publish();
+        let keys = snapshot.keys_from(&[], ChangeId::MAX).unwrap();
+        let live_keys = keys.filter(|(_, entry)| entry.is_some_and(|it| it.is_live));
+        let bytes: u64 = live_keys.map(|(key, _)| key.len() as u64).sum();
+        assert!(bytes > 0 && snapshot.keys.live_key_bytes == bytes);
+        let reopened = open_small(&disk).unwrap().publish();
+        let expected = if has_format_5 { bytes } else { snapshot.history.key_bytes() };
+        assert_eq!(reopened.keys.live_key_bytes, expected);
+    }
+}

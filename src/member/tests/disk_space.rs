@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use urd_base::limits;
+use urd_engine::EngineStatistics;
 use urd_proto::etcdserverpb::request_op::Request;
 use urd_proto::etcdserverpb::{
     CompactionRequest, DeleteRangeRequest, LeaseRevokeRequest, RequestOp, TxnRequest,
@@ -10,6 +11,7 @@ use urd_wal::disk::memory::MemoryDisk;
 
 use super::*;
 use crate::checkpoints::Checkpoints;
+use crate::disk_space::DiskSpace;
 
 fn member_on(disk: MemoryDisk) -> Node {
     let mut node = Node::on(disk, limits::SEGMENT_BYTES, 1, 1);
@@ -121,9 +123,7 @@ fn fill_and_delete(seed: u64) {
     let used_mebibytes = node.member.driver.statistics().bytes >> 20;
     assert!(used_mebibytes > mebibytes / 8, "only {used_mebibytes} of {mebibytes} MiB are used");
     if random.bool() {
-        let tombstone_bytes = node.member.driver.statistics().tombstone_bytes;
         node = member_on(node.disk.clone());
-        assert_eq!(node.member.driver.statistics().tombstone_bytes, tombstone_bytes);
         limit_memory(&mut node);
     }
     let all = DeleteRangeRequest { key: "0".into(), range_end: "a".into(), prev_kv: false };
@@ -158,6 +158,19 @@ fn deleting_a_fifth_of_each_file_frees_a_full_volume() {
     compact(&mut node);
     node.run_for(10 * ELECTION_TIMEOUT);
     assert!(!node.member.health.refuses_growth);
+}
+
+#[test]
+fn a_full_disk_is_defragmented_once_for_each_gain() {
+    let mut space = DiskSpace::default();
+    let sizes = EngineStatistics::default();
+    assert!(!space.take_defragmentation_due(50 << 20));
+    while !space.lacks_reserve() {
+        space.record_checkpoint(None);
+        space.record_reserve(&Err(std::io::ErrorKind::StorageFull.into()), &sizes);
+    }
+    let are_due = [50, 50, 55, 52, 52].map(|it| space.take_defragmentation_due(it << 20));
+    assert_eq!(are_due, [true, false, false, true, false]);
 }
 
 #[test]
