@@ -13,6 +13,7 @@ ends() {
 }
 
 serve "${FIRST[@]}" --snapshot-count 1
+wait_for_newest_version
 # `gone` is to stay in a file until `etcdutl defrag`. The server rewrites a file if half of it is dead, so a longer value shares it.
 printf '\nput gone %s\nput b %s\n\n\n' "$(openssl rand -hex 30000)" "$(openssl rand -hex 90000)" >puts
 ends 0 SUCCESS etcdctl txn <puts

@@ -98,7 +98,8 @@ eventually() {
     done
 }
 
-# Waits for the entry that raises a new cluster's version, for cases that expect the raft index to stay the same.
+# Waits for the entry that raises a new cluster's version, for cases that expect the raft index or the files to stay the same.
+# Files from before it are converted.
 wait_for_newest_version() { eventually has_newest_version || wrong "the cluster version is not raised: $(last_words)"; }
 has_newest_version() {
     curl -sm 5 "http://127.0.0.1:$C/version" | grep -q "\"urdcluster\":$("$URD" --version | awk '/^Cluster/ { print $NF }')}"
