@@ -17,6 +17,10 @@ pub enum Operation {
     Put,
     LinearizableRange,
     SerializableRange,
+    /// Ranges of this many keys.
+    List(u64),
+    /// Puts whose events go to a hundred watchers each.
+    Watch,
     /// Puts at half of the rate that the same server reaches without a limit.
     PutAtHalfRate,
     /// The calls of Kubernetes' API servers, with watchers but without lists.
@@ -136,6 +140,9 @@ impl Workload {
             Operation::Connect => "connect".into(),
             Operation::LinearizableRange => format!("range {keys} --consistency=l"),
             Operation::SerializableRange => format!("range {keys} --consistency=s"),
+            // Nearly all keys lie in this range.
+            Operation::List(limit) => format!("range 0 {} --limit={limit}", char::MAX),
+            Operation::Watch => format!("watch --streams=10 --watch-per-stream=10 {values}"),
             Operation::Put
             | Operation::PutAtHalfRate
             | Operation::PutBesideConnections
@@ -146,13 +153,14 @@ impl Workload {
             ),
         };
         let Workload { conns, clients, rate, .. } = self;
+        let of_puts = if self.operation == Operation::Watch { "put-" } else { "" };
         let extent = match self.extent {
-            Extent::Burst(total) => format!("--total={total}"),
+            Extent::Burst(total) => format!("--{of_puts}total={total}"),
             Extent::Lasting(time) => format!("--duration={}ms", time.as_millis()),
         };
         let target = if self.target == ConnectTo::Leader { "--target-leader" } else { "" };
         words(&format!(
-            "{command} --conns={conns} --clients={clients} --rate={rate} {extent} {target}"
+            "{command} --conns={conns} --clients={clients} --{of_puts}rate={rate} {extent} {target}"
         ))
     }
 

@@ -96,6 +96,11 @@ pub trait Tasks: StateAccess {
         &self,
         read: impl FnOnce() -> T + Send + 'static,
     ) -> impl Future<Output = T> + 'static;
+    /// Like [`Tasks::run_store_read`], for one step of a long read. Short reads do not wait for those.
+    fn run_store_step<T: Send + 'static>(
+        &self,
+        step: impl FnOnce() -> T + Send + 'static,
+    ) -> impl Future<Output = T> + 'static;
     /// Runs a long computation on another thread.
     fn compute<T: Send + 'static>(
         &self,
@@ -317,13 +322,13 @@ pub fn with_owned_state<S, T>(
     }
 }
 
-/// Runs one step of a long read with [`Tasks::run_store_read`], and reports any damage.
+/// Runs one step of a long read with [`Tasks::run_store_step`], and reports any damage.
 pub async fn run_read_step<N: Tasks, S: Send + 'static, T: Send + 'static>(
     node: &N,
     read: S,
     step: impl FnOnce(&mut S) -> Checked<T> + Send + 'static,
 ) -> Result<(S, T), Status> {
-    let (read, result) = node.run_store_read(with_owned_state(read, step)).await;
+    let (read, result) = node.run_store_step(with_owned_state(read, step)).await;
     Ok((read, fail_if_damaged(node, result)?))
 }
 

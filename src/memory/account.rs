@@ -28,6 +28,16 @@ struct Connection {
     is_overdrawn: AtomicBool,
 }
 
+/// Lasts until it is dropped.
+#[derive(Debug)]
+pub struct Offer(Account);
+
+impl Drop for Offer {
+    fn drop(&mut self) {
+        self.0.all_holdings().for_each(|it| _ = it.offers.fetch_sub(1, Relaxed));
+    }
+}
+
 impl Default for Account {
     fn default() -> Self {
         Self::new(&Arc::default(), 0)
@@ -80,9 +90,22 @@ impl Account {
         unused_floor + self.pool().available_in(room, kind, holdings.charged(kind))
     }
 
-    /// What the call holds, or else the whole connection.
+    /// What the call holds, or else the whole connection, without work that is on offer.
     pub fn held(&self) -> Amounts {
-        Amounts::from_fn(|kind| self.own().held[kind].load(Relaxed))
+        let Holdings { held, offers, .. } = self.own();
+        let is_offered = |kind| kind == Kind::Work && offers.load(Relaxed) > 0;
+        Amounts::from_fn(|kind| if is_offered(kind) { 0 } else { held[kind].load(Relaxed) })
+    }
+
+    /// Promises that the call frees its work by itself once that is [short](crate::reaper::shortage),
+    /// so that the reaper need not end it.
+    pub fn offer_work(&self) -> Offer {
+        self.all_holdings().for_each(|it| _ = it.offers.fetch_add(1, Relaxed));
+        Offer(self.clone())
+    }
+
+    fn all_holdings(&self) -> impl Iterator<Item = &Arc<Holdings>> {
+        self.call.iter().chain([self.holdings()])
     }
 
     /// Whether the connection has requests, work, or buffers beyond its floor.

@@ -30,7 +30,7 @@ mod pool;
 pub mod reaper;
 mod waiters;
 
-pub use self::account::Account;
+pub use self::account::{Account, Offer};
 pub use self::grant::{Grant, TooLarge};
 pub use self::kind::{Amounts, Kind};
 pub use self::plan::MemoryPlan;

@@ -201,6 +201,18 @@ fn the_reaper_ends_the_longest_stall_of_the_kind_that_somebody_has_waited_for() 
     assert_eq!(choose(&pool, stalls()), ["longest"]);
 }
 
+#[test]
+fn work_on_offer_is_no_reason_to_end_its_call_or_its_connection() {
+    let connection = Account::new(&pool(), 0);
+    let call = connection.for_call();
+    let _grants = [Kind::Work, Kind::Buffers].map(|kind| call.cover(kind, KIB));
+    let held = || [&call, &connection].map(|it| (it.held()[Kind::Work], it.held()[Kind::Buffers]));
+    let offer = call.offer_work();
+    assert_eq!(held(), [(0, KIB); 2]);
+    drop(offer);
+    assert_eq!(held(), [(KIB, KIB); 2]);
+}
+
 /// No wake-up is lost, the grants stay within the pool, and all bytes come back.
 #[test]
 fn all_waiters_are_served_in_any_order_of_events() {

@@ -21,6 +21,7 @@ use urd_runtime::TcpStream;
 use super::connections::{Connections, OpenConnection};
 use super::control::{ConnectionPhase, Control};
 use super::listener::ListenerOptions;
+use super::options::send_buffer_bytes;
 use super::served::ServedConnection;
 use super::sniff::Protocol;
 use super::transport::{ClientStream, ClientTransport};
@@ -47,8 +48,7 @@ async fn serve_admitted<S: Service>(
     registration: OpenConnection,
 ) {
     let connections = &registration.connections;
-    // The server batches frames itself. If this fails, the next read reports the closed socket.
-    stream.set_nodelay(true).ok();
+    configure(&stream, connections);
     let address = stream.peer_addr().ok();
     let stream = match &listener.identity {
         None => ClientStream::Plain(stream),
@@ -66,6 +66,14 @@ async fn serve_admitted<S: Service>(
     serve_http(stream, address, &listener, service, registration).await;
 }
 
+/// If this fails, the next read reports the closed socket.
+fn configure(socket: &TcpStream, connections: &Connections) {
+    // The server batches frames itself.
+    socket.set_nodelay(true).ok();
+    // A cgroup pays for the buffers of its sockets, which would grow to megabytes each.
+    socket.set_unsent_bytes_max(send_buffer_bytes(&connections.options().memory)).ok();
+}
+
 /// Runs a TLS handshake, with pauses in which the shard serves other connections.
 pub async fn paced<T>(connections: &Connections, handshake: impl Future<Output = T>) -> T {
     let mut handshake = pin!(handshake);
@@ -81,7 +89,7 @@ pub async fn serve_encrypted<S: Service>(
     connections: Rc<Connections>,
 ) {
     let Some(registration) = connections.admit(listener.scope, true).await else { return };
-    stream.inner().set_nodelay(true).ok();
+    configure(stream.inner(), &connections);
     let address = stream.inner().peer_addr().ok();
     serve_http(stream, address, &listener, service, registration).await;
 }

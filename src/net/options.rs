@@ -128,13 +128,21 @@ pub(super) struct Allowance {
     pub(super) bytes: usize,
     /// No connection can get more than its floor.
     pub(super) is_pool_full: bool,
+    send_bytes_max: usize,
 }
 
 impl Allowance {
     #[inline]
     pub(super) fn of(account: &Account) -> Self {
         let bytes = account.available(Kind::Buffers);
-        Self { bytes, is_pool_full: bytes <= FLOOR_BYTES && account.pool().is_full(Kind::Buffers) }
+        let is_pool_full = bytes <= FLOOR_BYTES && account.pool().is_full(Kind::Buffers);
+        Self { bytes, is_pool_full, send_bytes_max: send_buffer_bytes(account.pool()) }
+    }
+
+    /// The size for a send buffer.
+    #[inline]
+    pub(super) fn for_sending(self) -> usize {
+        self.up_to(self.send_bytes_max)
     }
 
     /// The size for a buffer of at most `bytes_max`.
@@ -152,6 +160,13 @@ impl Allowance {
             INPUT_FLOOR_BYTES.saturating_sub(held_bytes)
         }
     }
+}
+
+/// What a connection gathers for one send, and what its socket keeps unsent. Each slow reader holds
+/// both, so they are small if the memory limit is.
+#[inline]
+pub(super) fn send_buffer_bytes(memory: &Pool) -> usize {
+    (memory.capacity() / 512).clamp(64 << 10, SEND_BUFFER_BYTES)
 }
 
 /// The HTTP/2 receive window of a whole connection. A client can fill it before the server can

@@ -1,7 +1,7 @@
 //! Whether a client makes progress, for the [reaper](urd_memory::reaper).
 //!
-//! A socket buffers megabytes, and takes more only after a third of them is sent. So the progress
-//! of a response is what the client has received, which the kernel is asked for once a tick.
+//! A full socket takes more only after much of its buffer is sent. So the progress of a response is
+//! what the client has received, which the kernel is asked for once a tick.
 
 use std::cell::Cell;
 

@@ -394,7 +394,8 @@ impl ClientTransport {
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        let bytes_max = Allowance::of(&self.control.account).up_to(SMALL_SEND_BUFFER_BYTES);
+        let bytes_max =
+            Allowance::of(&self.control.account).for_sending().min(SMALL_SEND_BUFFER_BYTES);
         let is_full = self.send_buffer.borrow().len() >= bytes_max;
         if is_full && self.poll_send_buffered(context)?.is_pending() {
             self.is_writer_blocked.set(true);

@@ -10,7 +10,7 @@ use std::fmt::{self, Debug};
 use std::future::poll_fn;
 use std::io;
 use std::net::{self, SocketAddr};
-use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::path::Path;
 use std::pin::Pin;
 use std::rc::Rc;
@@ -141,6 +141,21 @@ impl TcpStream {
 
     pub fn set_nodelay(&self, is_on: bool) -> io::Result<()> {
         Ok(sockopt::set_tcp_nodelay(self, is_on)?)
+    }
+
+    /// Lets writes wait while this many bytes have not left the socket. Bytes in flight do not count.
+    #[allow(unsafe_code)]
+    pub fn set_unsent_bytes_max(&self, bytes: usize) -> io::Result<()> {
+        let bytes = libc::c_int::try_from(bytes).unwrap_or(libc::c_int::MAX);
+        let (value, size) = ((&raw const bytes).cast(), size_of_val(&bytes) as libc::socklen_t);
+        let socket = self.as_fd().as_raw_fd();
+        // SAFETY: the kernel reads `size` bytes at `value`, which are those of `bytes`.
+        match unsafe {
+            libc::setsockopt(socket, libc::IPPROTO_TCP, libc::TCP_NOTSENT_LOWAT, value, size)
+        } {
+            0 => Ok(()),
+            _ => Err(io::Error::last_os_error()),
+        }
     }
 
     /// The bytes that were written, and that the other side has not received yet.

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use urd_api::node::{ApiMeasurement, Tasks};
-use urd_api::shard::{HostUpkeep, Publication, ShardHost, WatcherProgress};
+use urd_api::shard::{HostUpkeep, Publication, ReadLength, ShardHost, WatcherProgress};
 use urd_api::state::ShardState;
 use urd_base::ids::{MemberId, Revision};
 use urd_base::io_scheduler::EngineUrgency;
@@ -34,6 +34,8 @@ use crate::slices;
 /// Interval at which requests are checked for timeouts, and a shard records that it runs.
 const TIMEOUT_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 const READ_THREADS: usize = 8;
+/// A step of a long read allocates a few megabytes, and the allocator keeps them for its thread.
+const BYTES_PER_SCAN_THREAD: u64 = 16 << 20;
 
 pub struct ServerHost {
     /// The shard's number.
@@ -46,6 +48,8 @@ pub struct ServerHost {
     compute_pool: Pool,
     /// The threads for reads of the store that may wait for the disk.
     read_pool: Rc<Pool>,
+    /// The same for the steps of long reads.
+    scan_pool: Rc<Pool>,
 }
 
 impl ServerHost {
@@ -55,13 +59,18 @@ impl ServerHost {
             matches!(uplink, Uplink::Local(_)),
             "invariant: shard 0, and no other, runs on the log shard's executor"
         );
+        let cpus = &shared.shards.cpus;
+        let affordable =
+            shared.memory_plan.shards / cpus.len().max(1) as u64 / BYTES_PER_SCAN_THREAD;
+        let scan_threads = affordable.clamp(1, READ_THREADS as u64) as usize;
         Self {
             id,
             uplink,
             response_latency: ResponseLatency::default(),
             ranges_since_metrics_update: Cell::new(0),
-            compute_pool: Pool::in_background("urd-compute", 1, shared.shards.cpus.clone()),
-            read_pool: Rc::new(Pool::new("urd-read", READ_THREADS, shared.shards.cpus.clone())),
+            compute_pool: Pool::in_background("urd-compute", 1, cpus.clone()),
+            read_pool: Rc::new(Pool::new("urd-read", READ_THREADS, cpus.clone())),
+            scan_pool: Rc::new(Pool::in_background("urd-scan", scan_threads, cpus.clone())),
             shared,
         }
     }
@@ -112,10 +121,14 @@ impl ShardHost for ServerHost {
     /// Uses a helper thread only while reads may block on the disk, as under memory pressure.
     fn aside<T: Send + 'static>(
         &self,
+        length: ReadLength,
         read: impl FnOnce() -> T + Send + 'static,
     ) -> impl Future<Output = T> + 'static {
         let may_wait_for_disk = self.shared.publication.reads_may_block();
-        let pool = may_wait_for_disk.then(|| Rc::clone(&self.read_pool));
+        let pool = may_wait_for_disk.then(|| match length {
+            ReadLength::Short => Rc::clone(&self.read_pool),
+            ReadLength::Long => Rc::clone(&self.scan_pool),
+        });
         async move {
             match pool {
                 Some(pool) => pool.run(read).await,

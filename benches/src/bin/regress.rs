@@ -65,13 +65,16 @@ struct Cli {
 ///
 /// At a fixed rate, a slower server makes larger batches, which hides most of its cost. The loads
 /// without a rate show that cost.
-const WORKLOADS: [Workload; 10] = [
+const WORKLOADS: [Workload; 13] = [
     Workload::new("put-1", Operation::Put, [1, 1], 30).at_rate(500),
     Workload::new("put-1000", Operation::Put, [20, 1000], 1_200).at_rate(20_000),
     Workload::new("put-full", Operation::Put, [4, 1000], 15_000),
     Workload::new("get-1", Operation::LinearizableRange, [1, 1], 120).at_rate(2_000),
     Workload::new("get-1000", Operation::LinearizableRange, [20, 1000], 2_400).at_rate(40_000),
     Workload::new("get-full", Operation::LinearizableRange, [4, 1000], 25_000),
+    Workload::new("list-page", Operation::List(500), [1, 1], 150),
+    Workload::new("list-long", Operation::List(15_000), [1, 1], 10),
+    Workload::new("watch", Operation::Watch, [4, 20], 600),
     Workload::new("put-leader", Operation::Put, [1, 1], 120).to_leader(),
     // At these rates, callgrind ends one request before the next arrives, so the work repeats.
     Workload::new("count-put", Operation::Put, [1, 1], 200).at_rate(400),

@@ -13,6 +13,13 @@ use super::publication::Publication;
 use super::watching::WatcherProgress;
 use crate::node::HostUpkeep;
 
+#[derive(Clone, Copy, Debug)]
+pub enum ReadLength {
+    Short,
+    /// One of many steps.
+    Long,
+}
+
 pub trait ShardHost: HostUpkeep + 'static {
     /// The monotonic clock.
     fn now(&self) -> Instant;
@@ -30,6 +37,7 @@ pub trait ShardHost: HostUpkeep + 'static {
     /// Runs a read on another thread if [`Publication::reads_may_block`], else at once.
     fn aside<T: Send + 'static>(
         &self,
+        length: ReadLength,
         read: impl FnOnce() -> T + Send + 'static,
     ) -> impl Future<Output = T> + 'static;
     /// Runs a long computation on another thread.

@@ -36,7 +36,7 @@ use urd_rpc::status::CANCELLED;
 use urd_store::command::{Batch, BatchBuilder, CommandKind};
 
 use self::held_writes::{HeldWrite, HeldWrites};
-pub use self::host::ShardHost;
+pub use self::host::{ReadLength, ShardHost};
 use self::leader::LeaderWatch;
 use self::lease_requests::LeaseRequests;
 pub use self::publication::Publication;

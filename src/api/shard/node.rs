@@ -21,7 +21,7 @@ use urd_store::v2;
 
 use super::Shard;
 use super::held_writes::HeldWrite;
-use super::host::ShardHost;
+use super::host::{ReadLength, ShardHost};
 use super::waiter::WriteWaiter;
 use crate::node::{
     HostUpkeep, KnownLeader, LeaderAccess, LogAccess, MaintenanceAccess, StateAccess, Tasks,
@@ -100,7 +100,14 @@ impl<H: ShardHost> Tasks for Shard<H> {
         &self,
         read: impl FnOnce() -> T + Send + 'static,
     ) -> impl Future<Output = T> + 'static {
-        self.host.aside(read)
+        self.host.aside(ReadLength::Short, read)
+    }
+
+    fn run_store_step<T: Send + 'static>(
+        &self,
+        step: impl FnOnce() -> T + Send + 'static,
+    ) -> impl Future<Output = T> + 'static {
+        self.host.aside(ReadLength::Long, step)
     }
 
     fn compute<T: Send + 'static>(

@@ -153,7 +153,7 @@ async fn list<N: Tasks>(
     let event = loop {
         let step_result;
         (listing, step_result) = node
-            .run_store_read(with_owned_state(listing, |listing| listing.step(V2_NODES_PER_SLICE)))
+            .run_store_step(with_owned_state(listing, |listing| listing.step(V2_NODES_PER_SLICE)))
             .await;
         if listing.bytes() > limits::RESPONSE_BYTES_MAX {
             return Err(too_large_error());

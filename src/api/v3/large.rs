@@ -144,7 +144,7 @@ async fn measure<N: Tasks>(
         }
         let is_measured;
         (read, is_measured) =
-            node.run_store_read(with_owned_state(read, |read| read.measure(MEASURE_BYTES))).await;
+            node.run_store_step(with_owned_state(read, |read| read.measure(MEASURE_BYTES))).await;
         let needed = needed_bytes(&read);
         let unsent = match fail_if_damaged(node, is_measured) {
             Err(_) => Unsent::Damaged,

@@ -7,12 +7,13 @@
 use std::future::poll_fn;
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_lite::future::poll_once;
 use urd_base::coverage::RarePath;
 use urd_base::limits::{RANGE_SLICE_BYTES, RESPONSE_STALL_MAX};
-use urd_memory::{Grant, Kind};
+use urd_memory::{Grant, Kind, reaper};
 use urd_rpc::fair::{Credit, Share};
 use urd_rpc::reply::ReplyStream;
 use urd_rpc::status::{CANCELLED, Code, Status};
@@ -23,8 +24,10 @@ use super::movable::Movable;
 use crate::node::{Tasks, fail_if_damaged, run_read_step, with_owned_state, with_timeout};
 use crate::slow_readers::SpillFile;
 
-/// A message that holds less than this fraction of the pool is not worth a file.
+/// A message that holds less than this fraction of the pool is not worth a file,
+/// unless its client has stalled for `SPILL_IDLE_TIME`.
 const SPILL_DIVISOR: usize = 1024;
+const SPILL_IDLE_TIME: Duration = Duration::from_secs(4);
 /// A response that holds more bytes than this is freed on another thread: it may consist of
 /// millions of allocations.
 const FREED_ON_SHARD_BYTES_MAX: usize = 4 << 20;
@@ -92,16 +95,19 @@ pub(super) async fn send<N: Tasks, M: Parts>(
     let (mut credit, mut sent_bytes, mut turn_bytes) = (Credit::default(), 0, None);
     let mut _cache = None;
     let mut may_make_room_at = node.now() + RENEWAL_INTERVAL;
+    let mut offer = Some(memory.view.account().offer_work());
+    let mut sent_at = node.now();
     while message.left() > 0 {
         let is_view_lost = memory.view.renew(node, &mut message).is_err();
-        let making_room = (is_wanted(&memory) && node.now() >= may_make_room_at)
+        let now = node.now();
+        let making_room = (now >= may_make_room_at && is_wanted(&memory, now - sent_at))
             .then(|| node.state().slow_readers.making_room.try_lock().ok())
             .flatten();
         if is_view_lost || making_room.is_some() {
             if let Some(file) = create_file(node, message.left()).await {
                 let mut spilled = Spilled { file, bytes: 0 };
                 let mut sent = Box::pin(spilled.fill(node, message, stream, share)).await;
-                drop((memory, making_room, _cache));
+                drop((memory, making_room, _cache, offer));
                 if sent.is_ok() {
                     sent = Box::pin(spilled.send(node, stream, share)).await;
                 }
@@ -111,6 +117,7 @@ pub(super) async fn send<N: Tasks, M: Parts>(
             } else if is_view_lost {
                 return Err(ViewLost.into());
             }
+            offer = None;
             may_make_room_at = node.now() + 10 * RENEWAL_INTERVAL;
         }
         drop(making_room);
@@ -141,6 +148,7 @@ pub(super) async fn send<N: Tasks, M: Parts>(
             }
         }
         sent_bytes += part.len() as u64;
+        sent_at = now;
         assert_eq!(
             sent_bytes + message.left(),
             message_bytes,
@@ -154,11 +162,12 @@ pub(super) async fn send<N: Tasks, M: Parts>(
     Ok(())
 }
 
-/// Whether somebody waits for memory of the kind that the message holds.
-fn is_wanted(memory: &MessageMemory) -> bool {
+/// Whether others need the memory of a message whose client has taken nothing for `idle_time`.
+fn is_wanted(memory: &MessageMemory, idle_time: Duration) -> bool {
     let pool = memory.work.account().pool();
-    memory.work.bytes() + memory.view.pinned_bytes() > pool.capacity() / SPILL_DIVISOR
-        && pool.waiting(Kind::Work) > 0
+    let bytes = memory.work.bytes() + memory.view.pinned_bytes();
+    bytes > pool.capacity() / SPILL_DIVISOR && pool.waiting(Kind::Work) > 0
+        || bytes > 0 && idle_time >= SPILL_IDLE_TIME && reaper::shortage(pool)[Kind::Work] > 0
 }
 
 async fn create_file<N: Tasks>(node: &N, bytes: u64) -> Option<Arc<dyn SpillFile>> {

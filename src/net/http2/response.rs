@@ -256,7 +256,7 @@ impl Session {
     #[inline]
     pub(super) fn update_allowance(&mut self) {
         self.bounds.allowance = Allowance::of(&self.account);
-        self.sender.bytes_max = self.bounds.allowance.up_to(SEND_BUFFER_BYTES);
+        self.sender.bytes_max = self.bounds.allowance.for_sending();
     }
 
     /// Whether the connection takes more responses. While it can send, the queued bytes belong to

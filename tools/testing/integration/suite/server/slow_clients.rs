@@ -1,9 +1,10 @@
-//! Clients that are slow, but never pause. They get their whole responses, and delay nobody.
+//! Clients that are slow. They get their whole responses, and delay nobody.
 
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use prost::Message;
+use tokio::runtime::Builder;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use urd_proto::etcdserverpb as pb;
@@ -178,4 +179,36 @@ async fn slow_uploads_delay_no_smaller_one() {
     client.put(put_request("fast", &incompressible(100_000))).await.expect("a put");
     assert!(slow.calls.try_join_next().is_none(), "the put has waited for a slow client");
     slow.finish().await;
+}
+
+/// The kernel of a slow program takes megabytes at once, and then nothing for a long time. Only a TCP
+/// window holds these clients back.
+#[test]
+fn paused_readers_hold_too_little_to_be_ended() {
+    const READERS: usize = 50;
+    if only_urd(REASON) {
+        return;
+    }
+    let server = start(128);
+    let endpoint = server.endpoint();
+    let runtime = || Builder::new_current_thread().enable_all().build().expect("a runtime");
+    let others = runtime();
+    let mut client = others.block_on(Client::connect(&endpoint));
+    others.block_on(load(&mut client, "item/", 50, &incompressible(100_000)));
+    let message = prefix_request("item/").encode_to_vec();
+    // Each reader's runtime stands still from here on, so nobody reads its socket.
+    let paused = [(); READERS].map(|()| {
+        let own = runtime();
+        let body = own.block_on(begin(&endpoint, "/etcdserverpb.KV/Range", &message, 1 << 30));
+        (own, body)
+    });
+    // Longer than a stall that the reaper tolerates.
+    std::thread::sleep(Duration::from_secs(8));
+    for (own, mut body) in paused {
+        let mut bytes = 0;
+        while let Some(data) = own.block_on(body.data()) {
+            bytes += data.expect("a response that is not cut off").len();
+        }
+        assert!(bytes > 5_000_000, "{bytes} bytes");
+    }
 }

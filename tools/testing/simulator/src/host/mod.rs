@@ -18,7 +18,7 @@ use urd_api::migration::Migration;
 use urd_api::node::Tasks;
 use urd_api::node::{ApiMeasurement, StateAccess};
 use urd_api::scrubs::Scrubs;
-use urd_api::shard::{HostUpkeep, Publication, Shard, ShardHost, WatcherProgress};
+use urd_api::shard::{HostUpkeep, Publication, ReadLength, Shard, ShardHost, WatcherProgress};
 use urd_api::slow_readers::SlowReaders;
 use urd_api::state::ShardState;
 use urd_api::v3::watch::WatchHub;
@@ -214,6 +214,7 @@ impl ShardHost for SteppedHost {
     /// Other tasks run first, as they would while another thread reads.
     fn aside<T: Send + 'static>(
         &self,
+        _: ReadLength,
         read: impl FnOnce() -> T + Send + 'static,
     ) -> impl Future<Output = T> + 'static {
         let is_aside = self.publication.reads_may_block();
