@@ -43,7 +43,7 @@
 //!     beside the old one.
 //! 15. Gaps in the revisions after a recovery: their record, the leader's time in its first entry,
 //!     and the entry that passes a gap. For migrations: the source's gaps, and a takeover that
-//!     leaves one. Files and snapshots with block checksums.
+//!     leaves one. Files and snapshots with block checksums. Long v2 values in records of their own.
 //!
 //! # How to add a feature
 //!
@@ -115,6 +115,8 @@ pub enum Feature {
     RevisionGaps,
     /// The engine's files and snapshots of format 5.
     BlockChecksums,
+    /// Long v2 values in records of their own.
+    V2ValuesApart,
 }
 
 impl Feature {
@@ -129,6 +131,7 @@ impl Feature {
             Self::InvalidPermissions => Version(14),
             Self::RevisionGaps => Version(15),
             Self::BlockChecksums => Version(15),
+            Self::V2ValuesApart => Version(15),
         }
     }
 }

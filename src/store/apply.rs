@@ -131,7 +131,9 @@ impl Applier<'_> {
                 Poll::Ready(Ok(CommandResponse::Migration))
             }
             Command::V2(request) => {
-                let outcome = progress.v2.apply(self.engine, &mut self.state.v2, request, work)?;
+                let version = self.state.members.version();
+                let outcome =
+                    progress.v2.apply(self.engine, &mut self.state.v2, request, version, work)?;
                 outcome.map(|outcome| Ok(CommandResponse::V2(outcome)))
             }
             Command::V2Expiry(request) => {

@@ -31,6 +31,7 @@
 //! | `v2 node` | `11`, node's name | [`v2::record`](super::v2) |
 //! | `v2 history` | `12`, index (8) | [`v2::history`](super::v2) |
 //! | `v2 numbers` | `13` | [`v2::meta`](super::v2) |
+//! | `v2 value` | `13`, index (8) | a long value ([`v2::value`](super::v2)) |
 //! | `gaps` | `14` | the [gaps](super::gaps) in the revisions; absent if there are none |
 //!
 //! The name of a v2 node is a byte for its space (`1`: clients' keys, `2`: auth), and `00` and a
@@ -63,6 +64,7 @@ pub(super) const V2_EXPIRING: u8 = 0x10;
 pub(super) const V2_NODE: u8 = 0x11;
 pub(super) const V2_HISTORY: u8 = 0x12;
 const V2_NUMBERS: u8 = 0x13;
+pub(super) const V2_VALUE: u8 = V2_NUMBERS;
 const GAPS: u8 = 0x14;
 
 /// Length of a table byte and a lease id: a whole key of the table `lease`, or the prefix of one in

@@ -312,7 +312,10 @@ impl Loader {
             engine.insert(keys::VERSION_KEY, &[Feature::InvalidPermissions.needs().0])?;
         }
         engine.publish();
-        Store::open(engine)
+        let store = Store::open(engine)?;
+        let mut fault = None;
+        v2::check_values(&store.view(), &mut |text| fault = Some(StoreFault::new(&text)))?;
+        fault.map_or(Ok(store), Err)
     }
 }
 

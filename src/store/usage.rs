@@ -47,6 +47,8 @@ struct V2Scan {
     next_key: Option<Vec<u8>>,
     directories: UsageTally,
     sums: QuotaUsage,
+    /// Of all long values, those of nodes count as keys, and the rest as history.
+    node_bytes_apart: u64,
 }
 
 impl V2Scan {
@@ -59,10 +61,20 @@ impl V2Scan {
                 break;
             }
             spend(&mut budget_bytes, VERSION_COST_BYTES + key.len());
-            let bytes = table_record_bytes(key, value.len());
+            let mut bytes = table_record_bytes(key, value.len());
             match key.first() {
+                Some(&keys::V2_NODE) => {
+                    let bytes_apart = v2::node_bytes_apart(value) as u64;
+                    self.node_bytes_apart += bytes_apart;
+                    bytes += bytes_apart;
+                    self.sums.v2_key_bytes += bytes;
+                }
+                Some(&keys::V2_EXPIRING) => self.sums.v2_key_bytes += bytes,
                 Some(&keys::V2_HISTORY) => self.sums.v2_history_bytes += bytes,
-                Some(&(keys::V2_NODE | keys::V2_EXPIRING)) => self.sums.v2_key_bytes += bytes,
+                Some(&keys::V2_VALUE) if key != keys::V2_NUMBERS_KEY => {
+                    spend(&mut budget_bytes, value.len());
+                    self.sums.v2_history_bytes += bytes;
+                }
                 _ => {}
             }
             // The paths of users and roles have no leading slash.
@@ -76,7 +88,11 @@ impl V2Scan {
     /// The quota counts somewhat less than the tables have, so the sums are cut to `counted_bytes`.
     fn finish(&mut self, counted_bytes: u64) -> QuotaUsage {
         let v2_key_bytes = self.sums.v2_key_bytes.min(counted_bytes);
-        let v2_history_bytes = self.sums.v2_history_bytes.min(counted_bytes - v2_key_bytes);
+        let v2_history_bytes = self
+            .sums
+            .v2_history_bytes
+            .saturating_sub(self.node_bytes_apart)
+            .min(counted_bytes - v2_key_bytes);
         QuotaUsage {
             v2_key_bytes,
             v2_directories: self.directories.finish(Revision(0)).prefixes,
@@ -93,6 +109,7 @@ impl UsageScan {
             next_key: Some(keys::V2_BEGIN.to_vec()),
             directories: UsageTally::new(request.clone()),
             sums: QuotaUsage::default(),
+            node_bytes_apart: 0,
         });
         let history = HistorySize { cut: view.start_of_newest_tenth(), ..HistorySize::default() };
         Self {

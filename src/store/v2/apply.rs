@@ -5,18 +5,20 @@
 
 use std::task::{Poll, ready};
 
+use urd_base::version::{Feature, Version};
 use urd_engine::{Checked, Engine};
 use urd_proto::keys::prefix_end;
 
 use super::error::{V2Error, V2ErrorCode};
 use super::event::{EventAction, EventNode, Outcome, V2Event};
 use super::get::{find, first_expiring};
-use super::history;
+use super::history::{self, ValueUses};
 use super::keys;
 use super::meta::{Counts, OutcomeCounts, V2Meta};
 use super::path::V2Path;
 use super::record::{NodeRecord, is_dir};
 use super::request::{Expiry, V2Request, WriteAction};
+use super::value::NodeValue;
 use crate::failure::{RequestFailure, separate_damage};
 use crate::work::{self, spend};
 
@@ -55,6 +57,7 @@ impl V2Progress {
         engine: &mut Engine,
         v2_meta: &mut V2Meta,
         request: &V2Request,
+        version: Version,
         work: &mut usize,
     ) -> Poll<Checked<Box<Outcome>>> {
         // With an outcome, this call continues a paused request, which has only a directory's
@@ -64,6 +67,8 @@ impl V2Progress {
                 engine,
                 v2_meta,
                 now: request.now,
+                stores_apart: version.has(Feature::V2ValuesApart),
+                uses: ValueUses::default(),
                 pending_contents: &mut self.pending_contents,
             };
             let outcome = separate_damage(writer.apply_request(request))?;
@@ -77,7 +82,7 @@ impl V2Progress {
             spend(work, work::OPERATION_COST + request.value.len());
             self.outcome = Some(Box::new(outcome));
         }
-        ready!(self.remove_pending_contents(engine, work))?;
+        ready!(self.remove_pending_contents(engine, v2_meta, work))?;
         Poll::Ready(Ok(self.outcome.take().expect("invariant: it was set above")))
     }
 
@@ -90,7 +95,7 @@ impl V2Progress {
         work: &mut usize,
     ) -> Poll<Checked<u64>> {
         loop {
-            ready!(self.remove_pending_contents(engine, work))?;
+            ready!(self.remove_pending_contents(engine, v2_meta, work))?;
             if *work == 0 {
                 return Poll::Pending;
             }
@@ -101,6 +106,8 @@ impl V2Progress {
                 engine,
                 v2_meta,
                 now: request.cutoff,
+                stores_apart: false,
+                uses: ValueUses::default(),
                 pending_contents: &mut self.pending_contents,
             };
             let Some(path) = writer.expire_first(&mut self.last_expired, request.history)? else {
@@ -116,6 +123,7 @@ impl V2Progress {
     fn remove_pending_contents(
         &mut self,
         engine: &mut Engine,
+        v2_meta: &mut V2Meta,
         work: &mut usize,
     ) -> Poll<Checked<()>> {
         while let Some(prefix) = &self.pending_contents {
@@ -133,14 +141,18 @@ impl V2Progress {
             {
                 let record = NodeRecord::decode_or_panic(value);
                 spend(work, work::DELETED_KEY_COST + key.len() + value.len());
-                batch.push((key.to_vec(), value.len(), record.expiring_key(key)));
+                let apart = record.value.reference().map(|value| (value, record.modified));
+                batch.push((key.to_vec(), value.len(), record.expiring_key(key), apart));
             }
             self.last_removed = batch.last().map(|(key, ..)| key.clone()).unwrap_or_default();
             if batch.is_empty() {
                 self.pending_contents = None;
             }
             self.removed_nodes += batch.len() as u64;
-            for (key, value_bytes, expiring_key) in batch {
+            for (key, value_bytes, expiring_key, apart) in batch {
+                if let Some((value, modified)) = apart {
+                    history::release_value(engine, v2_meta, value, modified)?;
+                }
                 if let Some(expiring_key) = expiring_key {
                     engine.remove_known(&expiring_key, 0);
                 }
@@ -169,6 +181,9 @@ struct NodeWriter<'a> {
     engine: &'a mut Engine,
     v2_meta: &'a mut V2Meta,
     now: i64,
+    stores_apart: bool,
+    /// The long values of the request's event.
+    uses: ValueUses,
     pending_contents: &'a mut Option<Vec<u8>>,
 }
 
@@ -196,7 +211,14 @@ impl NodeWriter<'_> {
             EventAction::Set | EventAction::Update | EventAction::CompareAndSwap
         );
         let is_refresh = request.refresh && can_refresh;
-        history::append_event(self.engine, self.v2_meta, &event, is_refresh, request.history)?;
+        history::append_event(
+            self.engine,
+            self.v2_meta,
+            &event,
+            self.uses,
+            is_refresh,
+            request.history,
+        )?;
         Ok(event)
     }
 
@@ -227,15 +249,11 @@ impl NodeWriter<'_> {
         if existing.as_ref().is_some_and(|existing| existing.dir) {
             return Err(self.error(V2ErrorCode::NotFile, path.as_str()).into());
         }
-        let mut record = self.new_record(request);
-        if let Some(existing) = &existing {
-            if request.refresh && !request.dir {
-                record.value = existing.value.clone();
-            }
-            self.remove_expiration(path, existing);
-        } else {
-            self.make_directories(path)?;
+        match &existing {
+            Some(existing) => self.remove_expiration(path, existing),
+            None => self.make_directories(path)?,
         }
+        let record = self.new_record(request, existing.as_ref().filter(|_| request.refresh));
         Ok(self.write_node(EventAction::Set, path, &record, existing.as_ref())?)
     }
 
@@ -249,18 +267,32 @@ impl NodeWriter<'_> {
             return Err(self.error(V2ErrorCode::NodeExist, path.as_str()).into());
         }
         self.make_directories(path)?;
-        let record = self.new_record(request);
+        let record = self.new_record(request, None);
         Ok(self.write_node(EventAction::Create, path, &record, None)?)
     }
 
-    fn new_record(&self, request: &V2Request) -> NodeRecord {
+    fn new_record(&mut self, request: &V2Request, refreshed: Option<&NodeRecord>) -> NodeRecord {
         let index = self.next_index();
         NodeRecord {
             dir: request.dir,
             modified: index,
             created: index,
             expiration: request.expiration.filter(|expiration| *expiration >= EXPIRATION_MIN),
-            value: if request.dir { bytes::Bytes::new() } else { request.value.clone() },
+            value: if request.dir {
+                NodeValue::EMPTY
+            } else {
+                self.store_value(request, refreshed)
+            },
+        }
+    }
+
+    /// Call it only once the request cannot fail any more. A `refreshed` node keeps its value.
+    fn store_value(&mut self, request: &V2Request, refreshed: Option<&NodeRecord>) -> NodeValue {
+        let index = self.next_index();
+        match refreshed {
+            Some(node) => node.value.clone(),
+            None if self.stores_apart => NodeValue::store(self.engine, index, &request.value),
+            None => NodeValue::Inline(request.value.clone()),
         }
     }
 
@@ -293,14 +325,14 @@ impl NodeWriter<'_> {
         request: &V2Request,
     ) -> Checked<V2Event> {
         let index = self.next_index();
-        let value = if request.refresh { &existing.value } else { &request.value };
+        let value = self.store_value(request, request.refresh.then_some(existing));
         self.remove_expiration(path, existing);
         let record = NodeRecord {
             // Updating a directory leaves its stored `modifiedIndex` unchanged, although the event
             // reports a new one.
             modified: if existing.dir { existing.modified } else { index },
             expiration: request.expiration,
-            value: value.clone(),
+            value,
             ..*existing
         };
         self.write_node(action, path, &record, Some(existing))
@@ -346,10 +378,11 @@ impl NodeWriter<'_> {
             return Err(self.error(V2ErrorCode::NotFile, cause).into());
         }
         let V2Request { prev_value, prev_index, .. } = request;
-        let value_matches = prev_value.is_empty() || *prev_value == existing.value;
+        let value = existing.value.load(self.engine)?;
+        let value_matches = prev_value.is_empty() || *prev_value == value;
         let index_matches = *prev_index == 0 || *prev_index == existing.modified;
         let text = |value| String::from_utf8_lossy(value);
-        let value_mismatch = || format!("[{} != {}]", text(prev_value), text(&existing.value));
+        let value_mismatch = || format!("[{} != {}]", text(prev_value), text(&value));
         let index_mismatch = || format!("[{prev_index} != {}]", existing.modified);
         let cause = match (value_matches, index_matches) {
             (true, true) => return Ok(existing),
@@ -392,8 +425,11 @@ impl NodeWriter<'_> {
         let index = self.next_index();
         // The event always reports the new index, also for an updated directory, whose record keeps
         // the old one.
-        let node = EventNode { modified_index: index, ..record.to_node(path.as_str(), self.now) };
-        let prev_node = previous.map(|previous| previous.to_node(path.as_str(), self.now));
+        let to_node = |record: &NodeRecord| record.to_node(self.engine, path.as_str(), self.now);
+        let node = EventNode { modified_index: index, ..to_node(record)? };
+        let prev_node = previous.map(to_node).transpose()?;
+        self.uses.value = record.value.reference();
+        self.uses.prev_value = previous.and_then(|previous| previous.value.reference());
         Ok(V2Event { action, node, prev_node, index })
     }
 
@@ -417,7 +453,8 @@ impl NodeWriter<'_> {
             created_index: existing.created,
             ..EventNode::default()
         };
-        let prev_node = Some(existing.to_node(path.as_str(), self.now));
+        let prev_node = Some(existing.to_node(self.engine, path.as_str(), self.now)?);
+        self.uses.prev_value = existing.value.reference();
         Ok(V2Event { action, index: node.modified_index, node, prev_node })
     }
 
@@ -449,7 +486,14 @@ impl NodeWriter<'_> {
             keys::expiring(expired.expiration, existing.created, &keys::node(path.as_str()));
         let event = self.remove_node(EventAction::Expire, &path, &existing)?;
         let is_refresh = false;
-        history::append_event(self.engine, self.v2_meta, &event, is_refresh, events_max)?;
+        history::append_event(
+            self.engine,
+            self.v2_meta,
+            &event,
+            self.uses,
+            is_refresh,
+            events_max,
+        )?;
         self.v2_meta.counts.expired += 1;
         Ok(Some(path))
     }

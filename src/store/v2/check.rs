@@ -3,12 +3,16 @@
 //! - Every node is in a directory. Its created index <= its modified index <= the newest v2 index.
 //! - Exactly the nodes with an expiration are in the table of expirations.
 //! - All events from the oldest kept one on are there, and their size is as counted.
+//! - Each long value that is referred to exists, and one node or event will free it.
 
-use super::history;
+use std::collections::BTreeMap;
+
+use super::history::{self, ValueUses};
 use super::keys;
 use super::meta::V2Meta;
 use super::path;
 use super::record::{NodeRecord, is_dir};
+use super::value::ValueRef;
 use crate::keys::V2_NUMBERS_KEY;
 use crate::table_scan::TableScan;
 use crate::view::View;
@@ -25,7 +29,7 @@ pub(crate) fn is_valid_record(key: &[u8], value: &[u8]) -> bool {
     if key == V2_NUMBERS_KEY {
         V2Meta::decode(value).is_some()
     } else {
-        keys::parse_expiring_key(key).is_some()
+        keys::parse_expiring_key(key).is_some() || keys::parse_value_key(key).is_some()
     }
 }
 
@@ -34,10 +38,8 @@ impl View {
     /// proportional to their size.
     #[cfg(any(test, feature = "rigs"))]
     pub fn v2_hash(&self) -> Checked<u32> {
-        // v2's tables are adjacent: expirations, nodes and events. The range ends at the record of
-        // v2's index and counters, which is hashed first.
         let mut records =
-            self.snapshot().cursor_in(keys::EXPIRING_PREFIX, V2_NUMBERS_KEY.to_vec())?;
+            self.snapshot().cursor_in(keys::EXPIRING_PREFIX, crate::keys::V2_END.to_vec())?;
         let mut hash = crc32c::crc32c(&self.v2().encode());
         while let Some((key, value)) = records.try_next()? {
             hash = crc32c::crc32c_append(crc32c::crc32c_append(hash, key), value);
@@ -55,7 +57,8 @@ pub(crate) fn check(view: &View, mut report_fault: impl FnMut(String)) -> Checke
     }
     let expiring_nodes = check_nodes(view, &mut report_fault)?;
     check_expirations(view, expiring_nodes, &mut report_fault)?;
-    check_events(view, &mut report_fault)
+    check_events(view, &mut report_fault)?;
+    check_values(view, &mut report_fault)
 }
 
 /// Returns the number of nodes with an expiration.
@@ -124,7 +127,7 @@ fn check_events(view: &View, report_fault: &mut impl FnMut(String)) -> Checked<(
     let mut last_index = None;
     let mut records = TableScan::new(view.snapshot(), &keys::history(0), keys::parse_history_key)?;
     while let Some((event_index, value)) = records.try_next()? {
-        found_bytes += (keys::history(event_index).len() + value.len()) as u64;
+        found_bytes += ValueUses::of_event(value).event_bytes(value);
         if !(first_index..=newest_index).contains(&event_index)
             || last_index.is_some_and(|last_index| event_index != last_index + 1)
         {
@@ -141,6 +144,42 @@ fn check_events(view: &View, report_fault: &mut impl FnMut(String)) -> Checked<(
         report_fault(format!(
             "v2's events have {found_bytes} bytes, but the recorded size is {counted_bytes}"
         ));
+    }
+    Ok(())
+}
+
+pub(crate) fn check_values(view: &View, report_fault: &mut impl FnMut(String)) -> Checked<()> {
+    let snapshot = view.snapshot();
+    // The length of each value that has no owner yet.
+    let mut unowned = BTreeMap::new();
+    let mut values = TableScan::new(snapshot, &keys::value(0), keys::parse_value_key)?;
+    while let Some((id, value)) = values.try_next()? {
+        if id > view.v2_index() {
+            report_fault(format!("v2 value {id} is beyond the index"));
+        }
+        unowned.insert(id, value.len());
+    }
+    let mut check = |value: ValueRef, is_owner: bool| {
+        let bytes =
+            if is_owner { unowned.remove(&value.id) } else { unowned.get(&value.id).copied() };
+        if bytes != Some(value.bytes as usize) {
+            report_fault(format!("v2 {value:?} is missing, or would be freed too early"));
+        }
+    };
+    // The owner comes last: events from the oldest on, and then nodes.
+    let mut events = TableScan::new(snapshot, &keys::history(0), keys::parse_history_key)?;
+    while let Some((_, record)) = events.try_next()? {
+        let uses = ValueUses::of_event(record);
+        uses.value.into_iter().for_each(|value| check(value, false));
+        uses.owned().for_each(|value| check(value, true));
+    }
+    let mut nodes = TableScan::new(snapshot, &keys::node("/"), keys::parse_node_path)?;
+    while let Some((_, record)) = nodes.try_next()? {
+        let value = NodeRecord::decode_or_panic(record).value.reference();
+        value.into_iter().for_each(|value| check(value, true));
+    }
+    if let Some((id, _)) = unowned.first_key_value() {
+        report_fault(format!("nothing refers to v2 value {id}"));
     }
     Ok(())
 }

@@ -89,8 +89,9 @@ impl V2Listing {
         // The contents of a directory follow it as one range of table keys. A file has none, so its
         // range is empty.
         let next_key = if record.dir { keys::contents_prefix(&key) } else { end_key.clone() };
-        let read_bytes = record.value.len();
-        let open_nodes = vec![(key, record.to_node(path.as_str(), now))];
+        let node = record.to_node(view.snapshot(), path.as_str(), now)?;
+        let read_bytes = node.value.as_ref().map_or(0, |value| value.len());
+        let open_nodes = vec![(key, node)];
         Ok(Ok(Self {
             view,
             recursive,
@@ -133,15 +134,14 @@ impl V2Listing {
             let path = V2Path::from_normalized(path);
             let is_hidden = path.name().starts_with('_');
             if !is_hidden {
-                *read_bytes += path.as_str().len() + value.len();
+                let record = NodeRecord::decode_or_panic(value);
+                *read_bytes += path.as_str().len() + value.len() + record.value.bytes_apart();
                 *read_nodes += 1;
                 // Nodes come depth first. `open_nodes` is the path to the current one; a node that
                 // leaves it is added to its parent.
                 close_directories(open_nodes, key);
-                open_nodes.push((
-                    key.to_vec(),
-                    NodeRecord::decode_or_panic(value).to_node(path.as_str(), *now),
-                ));
+                open_nodes
+                    .push((key.to_vec(), record.to_node(view.snapshot(), path.as_str(), *now)?));
             }
             // Skip the contents of a hidden directory, and without `recursive` of any subdirectory.
             if (is_hidden || !*recursive) && is_dir(value) {
@@ -217,7 +217,7 @@ impl View {
     pub fn v2_for_each_node(&self, mut visit: impl FnMut(EventNode)) -> Checked<()> {
         let mut records = TableScan::new(self.snapshot(), &keys::node("/"), keys::parse_node_path)?;
         while let Some((path, value)) = records.try_next()? {
-            visit(NodeRecord::decode_or_panic(value).to_node(&path, 0));
+            visit(NodeRecord::decode_or_panic(value).to_node(self.snapshot(), &path, 0)?);
         }
         Ok(())
     }

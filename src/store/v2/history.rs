@@ -5,6 +5,7 @@
 //! all take too many bytes. After the bound has shrunk, each request removes only a few more
 //! events, so that none takes long.
 
+use bytes::Bytes;
 use prost::Message;
 use urd_base::limits;
 use urd_engine::{Checked, Engine};
@@ -14,6 +15,7 @@ use super::event::{EventAction, EventNode, V2Event};
 use super::keys;
 use super::meta::V2Meta;
 use super::path::{V2Path, is_hidden_below};
+use super::value::ValueRef;
 use crate::table_scan::TableScan;
 use crate::view::View;
 
@@ -44,11 +46,43 @@ struct Body {
     prev_node: Option<EventNode>,
 }
 
+/// The [long values](super::value) of a stored event, which its nodes then lack.
+#[derive(Clone, Copy, PartialEq, Message)]
+pub(super) struct ValueUses {
+    #[prost(message, optional, tag = "7")]
+    pub(super) value: Option<ValueRef>,
+    #[prost(message, optional, tag = "8")]
+    pub(super) prev_value: Option<ValueRef>,
+    /// The node went with its directory, so no later event refers to `value`.
+    #[prost(bool, tag = "9")]
+    pub(super) is_last_use: bool,
+}
+
+impl ValueUses {
+    pub(super) fn of_event(record: &[u8]) -> Self {
+        Self::decode(record).expect("invariant: an event's record was encoded here")
+    }
+
+    /// The values that go with this event. A refresh keeps its previous value.
+    pub(super) fn owned(self) -> impl Iterator<Item = ValueRef> {
+        let replaced = self.prev_value.filter(|prev| Some(*prev) != self.value);
+        replaced.into_iter().chain(self.value.filter(|_| self.is_last_use))
+    }
+
+    /// What an event counts toward the history's limit: its size with all its values.
+    pub(super) fn event_bytes(self, record: &[u8]) -> u64 {
+        let values = [self.value, self.prev_value].into_iter().flatten();
+        (keys::history(0).len() + record.len()) as u64
+            + values.map(|value| u64::from(value.bytes)).sum::<u64>()
+    }
+}
+
 /// Appends `event`, which must have the next v2 index, and evicts events beyond `events_max`.
 pub(super) fn append_event(
     engine: &mut Engine,
     v2_meta: &mut V2Meta,
     event: &V2Event,
+    uses: ValueUses,
     refresh: bool,
     events_max: u64,
 ) -> Checked<()> {
@@ -61,18 +95,24 @@ pub(super) fn append_event(
     };
     // Store the nodes without their key, which the record has once in `Head`, and without a
     // directory's contents.
-    let without_key =
-        |node: &EventNode| EventNode { key: String::new(), nodes: Vec::new(), ..node.clone() };
-    let body = Body {
-        node: Some(without_key(&event.node)),
-        prev_node: event.prev_node.as_ref().map(without_key),
+    let stored = |node: &EventNode, apart: Option<ValueRef>| EventNode {
+        key: String::new(),
+        nodes: Vec::new(),
+        value: node.value.clone().filter(|_| apart.is_none()),
+        ..*node
     };
-    let mut record = Vec::with_capacity(head.encoded_len() + body.encoded_len());
+    let body = Body {
+        node: Some(stored(&event.node, uses.value)),
+        prev_node: event.prev_node.as_ref().map(|node| stored(node, uses.prev_value)),
+    };
+    let mut record =
+        Vec::with_capacity(head.encoded_len() + body.encoded_len() + uses.encoded_len());
     head.encode(&mut record).expect("invariant: a Vec grows as needed");
     body.encode(&mut record).expect("invariant: a Vec grows as needed");
+    uses.encode(&mut record).expect("invariant: a Vec grows as needed");
     let key = keys::history(event.index);
     engine.insert(&key, &record)?;
-    v2_meta.event_bytes = v2_meta.event_bytes.saturating_add((key.len() + record.len()) as u64);
+    v2_meta.event_bytes = v2_meta.event_bytes.saturating_add(uses.event_bytes(&record));
     evict_old_events(engine, v2_meta, events_max.clamp(1, limits::V2_HISTORY_EVENTS_MAX))
 }
 
@@ -86,16 +126,42 @@ fn evict_old_events(engine: &mut Engine, v2_meta: &mut V2Meta, events_max: u64) 
         if !has_too_many && v2_meta.event_bytes <= limits::V2_HISTORY_BYTES_MAX {
             return Ok(());
         }
-        let key = keys::history(v2_meta.first_event_index);
-        if let Some(record) = engine.get(&key)? {
-            v2_meta.event_bytes =
-                v2_meta.event_bytes.saturating_sub((key.len() + record.len()) as u64);
-            engine.remove_known(&key, record.len());
-        }
-        v2_meta.first_event_index += 1;
+        evict_oldest_event(engine, v2_meta)?;
         evicted += 1;
     }
     Ok(())
+}
+
+pub(super) fn evict_oldest_event(engine: &mut Engine, v2_meta: &mut V2Meta) -> Checked<()> {
+    let key = keys::history(v2_meta.first_event_index);
+    if let Some(record) = engine.get(&key)? {
+        let uses = ValueUses::of_event(record);
+        v2_meta.event_bytes = v2_meta.event_bytes.saturating_sub(uses.event_bytes(record));
+        engine.remove_known(&key, record.len());
+        uses.owned().for_each(|value| value.free(engine));
+    }
+    v2_meta.first_event_index += 1;
+    Ok(())
+}
+
+/// Frees the value of a node that goes with its directory, or leaves that to the node's last event,
+/// which has the index `modified`.
+pub(super) fn release_value(
+    engine: &mut Engine,
+    v2_meta: &mut V2Meta,
+    value: ValueRef,
+    modified: u64,
+) -> Checked<()> {
+    let key = keys::history(modified);
+    let Some(record) = engine.get(&key)? else {
+        value.free(engine);
+        return Ok(());
+    };
+    debug_assert_eq!(ValueUses::of_event(record).value, Some(value));
+    // Protobuf merges concatenated messages.
+    let mark = ValueUses { is_last_use: true, ..ValueUses::default() }.encode_to_vec();
+    v2_meta.event_bytes += mark.len() as u64;
+    engine.insert(&key, &[record, &mark].concat())
 }
 
 /// The events that a watcher waits for.
@@ -187,7 +253,11 @@ impl View {
                 return Ok(Ok(event_index));
             }
             let head = Head::decode(record).expect("invariant: an event's record was encoded here");
-            if !visit(FoundEvent { index: event_index, head, record }) {
+            let uses = ValueUses::of_event(record);
+            let load =
+                |value: Option<ValueRef>| value.map(|it| it.load(self.snapshot())).transpose();
+            let (value, prev_value) = (load(uses.value)?, load(uses.prev_value)?);
+            if !visit(FoundEvent { index: event_index, head, record, value, prev_value }) {
                 return Ok(Ok(event_index + 1));
             }
         }
@@ -201,6 +271,9 @@ pub struct FoundEvent<'a> {
     index: u64,
     head: Head,
     record: &'a [u8],
+    /// The values that are apart.
+    value: Option<&'a [u8]>,
+    prev_value: Option<&'a [u8]>,
 }
 
 impl FoundEvent<'_> {
@@ -229,16 +302,25 @@ impl FoundEvent<'_> {
     }
 
     pub fn event(&self) -> V2Event {
-        decode_event(self.index, self.record)
-            .expect("invariant: an event's record was encoded here")
+        let mut event = decode_event(self.index, self.record)
+            .expect("invariant: an event's record was encoded here");
+        let nodes = [Some(&mut event.node), event.prev_node.as_mut()];
+        for (node, value) in nodes.into_iter().zip([self.value, self.prev_value]) {
+            if let Some((node, value)) = node.zip(value) {
+                node.value = Some(Bytes::copy_from_slice(value));
+            }
+        }
+        event
     }
 }
 
+/// The event without its values that are apart.
 pub(super) fn decode_event(index: u64, record: &[u8]) -> Option<V2Event> {
-    // One record has the fields of both protobuf messages. The nodes are stored without their key,
+    // One record has the fields of three protobuf messages. The nodes are stored without their key,
     // which is in `head`.
     let head = Head::decode(record).ok()?;
     let body = Body::decode(record).ok()?;
+    ValueUses::decode(record).ok()?;
     let action = EventAction::try_from(head.action).ok()?;
     let with_key = |node| EventNode { key: head.key.clone(), ..node };
     let node = with_key(body.node?);

@@ -6,16 +6,18 @@
 
 use bytes::Bytes;
 use urd_base::limits::{RECEIVED_NUMBER_MAX, V2_HISTORY_EVENTS_DEFAULT};
+use urd_base::version::FIRST;
 use urd_engine::{Checked, Engine};
 
 use super::apply::{AUTH_ENABLED, AUTH_IS_ENABLED, V2Progress};
 use super::event::{EventAction, EventNode, Outcome, V2Event};
-use super::history;
+use super::history::{self, ValueUses};
 use super::keys;
 use super::meta::{Counts, V2Meta};
 use super::path::V2Path;
 use super::record::NodeRecord;
 use super::request::{Expiry, V2Request};
+use super::value::NodeValue;
 use crate::work::without_pausing;
 
 /// Changes v2's nodes and events outside of raft entries.
@@ -34,6 +36,7 @@ impl V2Importer<'_> {
         }
         // This range has v2's tables of expirations, nodes and events.
         self.engine.remove_range(keys::EXPIRING_PREFIX, crate::keys::V2_NUMBERS_KEY)?;
+        self.engine.remove_range(&keys::value(0), crate::keys::V2_END)?;
         *self.v2_meta = V2Meta { index, first_event_index: index + 1, counts, ..V2Meta::default() };
         Ok(true)
     }
@@ -43,7 +46,14 @@ impl V2Importer<'_> {
     pub fn add_event(&mut self, event: Option<V2Event>, refresh: bool) -> Checked<()> {
         let Some(event) = event else { return self.add_invisible_event() };
         let event = V2Event { index: self.v2_meta.index + 1, ..event };
-        history::append_event(self.engine, self.v2_meta, &event, refresh, V2_HISTORY_EVENTS_DEFAULT)
+        history::append_event(
+            self.engine,
+            self.v2_meta,
+            &event,
+            ValueUses::default(),
+            refresh,
+            V2_HISTORY_EVENTS_DEFAULT,
+        )
     }
 
     /// Advances the v2 index for a change that clients cannot see. v2's history has no gaps, so it
@@ -63,6 +73,7 @@ impl V2Importer<'_> {
             self.engine,
             self.v2_meta,
             &event,
+            ValueUses::default(),
             is_refresh,
             V2_HISTORY_EVENTS_DEFAULT,
         )
@@ -71,7 +82,7 @@ impl V2Importer<'_> {
     /// Applies a v2 request from an etcd log that is being imported, regardless of v3's alarms.
     pub fn apply(&mut self, request: &V2Request) -> Checked<Outcome> {
         Ok(*without_pausing(|work| {
-            V2Progress::default().apply(self.engine, self.v2_meta, request, work)
+            V2Progress::default().apply(self.engine, self.v2_meta, request, FIRST, work)
         })?)
     }
 
@@ -100,6 +111,7 @@ impl V2Importer<'_> {
         if path == V2Path::auth(AUTH_ENABLED) {
             self.v2_meta.auth_enabled = value == AUTH_IS_ENABLED;
         }
+        let value = NodeValue::Inline(value);
         let record =
             NodeRecord { dir, modified: modified_index, created: created_index, expiration, value };
         record.insert(self.engine, path.as_str())?;

@@ -1,7 +1,7 @@
 //! The keys of v2's tables. [`keys`](crate::keys) describes them.
 
 use super::path;
-use crate::keys::{V2_EXPIRING, V2_HISTORY, V2_NODE, numbered, parse_number};
+use crate::keys::{V2_EXPIRING, V2_HISTORY, V2_NODE, V2_VALUE, numbered, parse_number};
 
 /// The namespace byte in the table keys of ordinary v2 nodes, as opposed to v2's users and roles.
 const CLIENTS_NAMESPACE: u8 = b'1';
@@ -119,4 +119,12 @@ pub(super) fn history(index: u64) -> [u8; 9] {
 
 pub(super) fn parse_history_key(key: &[u8]) -> Option<u64> {
     parse_number(V2_HISTORY, key)
+}
+
+pub(super) fn value(id: u64) -> [u8; 9] {
+    numbered(V2_VALUE, id)
+}
+
+pub(super) fn parse_value_key(key: &[u8]) -> Option<u64> {
+    parse_number(V2_VALUE, key)
 }

@@ -10,18 +10,12 @@
 //!
 //! All big-endian. Without a record, nothing has been written yet.
 
-use std::time::Duration;
-
 use bytes::{Buf, BufMut};
 use urd_base::limits::NUMBER_MAX;
-use urd_engine::{Checked, Engine, EngineReader};
+use urd_engine::EngineReader;
 
-use super::keys;
-use super::record::NodeRecord;
 use crate::fault::StoreFault;
-use crate::gaps::number_after_recovery;
 use crate::keys::V2_NUMBERS_KEY;
-use crate::table_scan::TableScan;
 
 const COUNTS: usize = 13;
 const NUMBERS_BYTES: usize = (4 + COUNTS) * 8;
@@ -166,32 +160,4 @@ impl V2Meta {
             && (1..=v2_meta.index + 1).contains(&v2_meta.first_event_index);
         is_valid.then_some(v2_meta)
     }
-}
-
-/// Raises the index above those that a history which a recovery has lost may have used, and evicts
-/// all events. A watcher that resumes at any former index then reads the keys again. The nodes that
-/// were modified after `confirmed_index` get the new index, so that no stale `prevIndex` matches.
-pub(crate) fn skip_lost_indexes(
-    engine: &mut Engine,
-    v2_meta: &mut V2Meta,
-    confirmed_index: u64,
-    now: Duration,
-) -> Checked<()> {
-    let index = number_after_recovery(v2_meta.index.cast_signed(), now).cast_unsigned();
-    if confirmed_index < v2_meta.index {
-        let mut unconfirmed = Vec::new();
-        let mut nodes = TableScan::new(engine, &keys::node("/"), keys::parse_node_path)?;
-        while let Some((path, record)) = nodes.try_next()? {
-            let record = NodeRecord::decode_or_panic(record);
-            if record.modified > confirmed_index {
-                unconfirmed.push((path, NodeRecord { modified: index, ..record }));
-            }
-        }
-        drop(nodes);
-        for (path, record) in unconfirmed {
-            record.insert(engine, &path)?;
-        }
-    }
-    *v2_meta = V2Meta { index, first_event_index: index + 1, event_bytes: 0, ..*v2_meta };
-    engine.remove_range(&keys::history(0), V2_NUMBERS_KEY)
 }

@@ -3,8 +3,8 @@
 //! It shares the log, the entries and the engine with v3's keys, but neither sees the other's data.
 //!
 //! - [`V2Request`], [`Expiry`]: the requests in the log. [`V2Event`], [`V2Error`]: their results.
-//! - `path`: names of nodes. `record`: a node's record in the tables. `meta`: the index, and other
-//!   numbers.
+//! - `path`: names of nodes. `record`: a node's record in the tables. `value`: long values.
+//!   `meta`: the index, and other numbers.
 //! - `apply`: applies requests. `get`: reads. `history`: events for watchers.
 //! - `check`: checks the data. `import`: nodes and events from etcd's files, and for them.
 //!
@@ -28,7 +28,9 @@ pub(super) mod meta;
 mod path;
 mod prefetch;
 mod record;
+mod recovery;
 pub(super) mod request;
+mod value;
 
 #[cfg(test)]
 mod tests;
@@ -45,6 +47,8 @@ pub use path::V2Path;
 pub use request::{Expiry, V2Request, WriteAction};
 
 pub(super) use apply::V2Progress;
-pub(super) use check::{check, is_valid_record};
-pub(super) use meta::{V2Meta, skip_lost_indexes};
+pub(super) use check::{check, check_values, is_valid_record};
+pub(super) use meta::V2Meta;
 pub(super) use prefetch::{prefetch, prefetch_expiry};
+pub(super) use record::node_bytes_apart;
+pub(super) use recovery::skip_lost_indexes;

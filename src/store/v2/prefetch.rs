@@ -81,6 +81,10 @@ impl Prefetch<'_> {
         {
             spend(&mut self.budget_bytes, LOOKUP_COST_BYTES + value.len());
             if let Some(record) = NodeRecord::read(value) {
+                // Its response has the value.
+                if let Some(value) = record.value.reference().filter(|_| record_key == key) {
+                    self.prefetch_record(&keys::value(value.id))?;
+                }
                 // The node will also be removed from the table of expirations.
                 if let Some(expiring) = record.expiring_key(record_key) {
                     self.prefetch_record(&expiring)?;

@@ -8,12 +8,14 @@ mod model;
 mod oracle;
 mod paths;
 mod scripts;
+mod values;
 
 use urd_base::error::Rejected;
 use urd_base::ids::{Index, Term};
+use urd_base::version::Feature;
 
 use super::{EventSearch, Expiry, Interest, Outcome, V2Event, V2Path, V2Request, WriteAction};
-use crate::command::{Batch, BatchBuilder, Command};
+use crate::command::{Batch, BatchBuilder, ClusterVersion, Command};
 use crate::{CommandResponse, Store, View};
 
 /// The time at which a test begins, in nanoseconds of Unix time.
@@ -38,6 +40,11 @@ impl Feed {
         let batch = Batch::decode(batch.finish()).expect("own bytes");
         let mut outcomes = self.store.apply(self.store.applied().next(), Term(1), &batch).unwrap();
         outcomes.pop().expect("one outcome")
+    }
+
+    fn store_values_apart(&mut self) {
+        let version = ClusterVersion::new(Feature::V2ValuesApart.needs());
+        self.command(&Command::ClusterVersion(version)).expect("a supported version");
     }
 
     fn apply(&mut self, request: V2Request) -> Outcome {

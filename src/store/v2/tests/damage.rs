@@ -3,6 +3,7 @@
 use fastrand::Rng;
 use urd_engine::Engine;
 
+use super::super::value::{NodeValue, ValueRef};
 use super::super::{history, keys, record::NodeRecord};
 use super::{Feed, SECOND, START, request, set};
 use crate::command::{Batch, BatchBuilder, DecodeError};
@@ -106,6 +107,9 @@ fn the_check_finds_each_fault() {
     assert_eq!(remove(event(5)), 2, "an event is missing, and its bytes");
     assert_eq!(put(event(5), b"\xff".to_vec()), 1, "not readable");
     assert_eq!(put(event(9), b"\x1a\x00".to_vec()), 1, "not readable either");
+    assert_eq!(put(keys::value(4).to_vec(), b"1".to_vec()), 1, "nothing refers to it");
+    let value = NodeValue::Apart(ValueRef { id: 4, bytes: 1 });
+    assert_eq!(put(keys::node("/x"), written(NodeRecord { value, ..file(4) })), 1, "no value");
     assert_eq!(remove(V2_NUMBERS_KEY.to_vec()), 1, "the numbers");
     assert_eq!(put(V2_NUMBERS_KEY.to_vec(), b"1".to_vec()), 1, "not readable");
 }

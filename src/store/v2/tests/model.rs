@@ -62,6 +62,7 @@ fn value(rng: &mut Rng) -> bytes::Bytes {
     match rng.u8(..12) {
         0 => bytes::Bytes::new(),
         1 => vec![b'v'; 3000].into(),
+        3..=5 => vec![rng.alphabetic() as u8; rng.usize(500..530)].into(),
         2 => bytes::Bytes::from_static(b"\xff\0"),
         _ => rng.u8(..3).to_string().into(),
     }
@@ -119,6 +120,9 @@ fn run(seed: u64) {
     for step in 0..REQUESTS {
         let at = format!("seed {seed}, step {step}");
         feed.now += rng.i64(0..SECOND);
+        if step as u64 == 20 * seed {
+            feed.store_values_apart();
+        }
         if rng.u8(..8) == 0 {
             let nodes_max = rng.u64(1..5);
             let events = oracle.expire(feed.now, nodes_max as usize, bound);
@@ -146,7 +150,7 @@ fn run(seed: u64) {
                 assert_eq!(code, Err(V2ErrorCode::EventIndexCleared), "{at}: since {since}");
             }
         }
-        if step % 50 == 0 {
+        if step % 5 == 0 {
             assert_eq!(crate::check(&view), [], "{at}");
         }
     }
