@@ -33,7 +33,7 @@ use crate::error::{AppendError, CloseError, LogFileError, OpenError, WriteError}
 use crate::format::{self, HARD_STATE_BYTES_MAX, LogPosition, SegmentHeader, SegmentId};
 use crate::index::EntryLocations;
 use crate::known_end::KnownEnd;
-use crate::options::{self, LogOptions};
+use crate::options::{self, LogOptions, Written};
 use crate::recover::{self, DirectoryScan};
 use crate::scan::SegmentScan;
 use crate::segment::{
@@ -179,6 +179,8 @@ pub struct Log<D: Disk> {
     /// dropped entries back.
     restart_write: WriteNumber,
     writes: WriteWindow,
+    /// Of all writes since the opening.
+    written_bytes: u64,
     files: Files<D::File>,
     next_id: SegmentId,
     /// Whether a write has failed or was abandoned. Shared with the futures of the writes in
@@ -242,6 +244,7 @@ impl<D: Disk> Log<D> {
             restart_pending: false,
             restart_write: WriteNumber(0),
             writes: WriteWindow::new(scan.end()),
+            written_bytes: 0,
             locations: scan.locations,
             retained: Retained::default(),
             hard_state: scan.hard_state,
@@ -566,7 +569,9 @@ impl<D: Disk> Log<D> {
         let mut next_bytes = if is_scarce {
             self.options.opening_bytes(block_bytes)
         } else {
-            self.options.bytes_after(bytes, block_bytes)
+            let written =
+                Written { bytes: self.written_bytes, writes: self.writes.last_submitted().0 + 1 };
+            self.options.bytes_after(bytes, block_bytes, written)
         };
         let full_bytes = self.options.segment_bytes;
         while next_bytes < full_bytes {

@@ -10,9 +10,18 @@ const SEGMENT_BYTES_MAX: u32 = 1 << 30;
 /// Fewest disk blocks in a log segment, so that an entry of half the segment's size fits despite
 /// headers and reserved space.
 const SEGMENT_BLOCKS_MIN: u32 = 16;
-/// After an opening, each segment is this many times as large as the one before, until they have
-/// their full size. So a start writes few zeros, and a load never waits for many.
+/// After an opening, segments grow by this factor until they have their full size. So a start writes
+/// few zeros, and a load never waits for many.
 const GROWTH: u32 = 4;
+/// A load is heavy if a first segment holds fewer of its writes.
+const LIGHT_WRITES_MIN: u64 = 256;
+
+/// What a log has written since it was opened.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Written {
+    pub(crate) bytes: u64,
+    pub(crate) writes: u64,
+}
 
 #[derive(Clone, Copy, Debug)]
 pub struct LogOptions {
@@ -53,10 +62,14 @@ impl LogOptions {
             .max(segment_bytes_min(block_bytes))
     }
 
-    /// The size of the segment that follows one of `bytes`.
-    pub(crate) fn bytes_after(&self, bytes: u32, block_bytes: u32) -> u32 {
-        let grown = bytes.max(self.opening_bytes(block_bytes)).saturating_mul(GROWTH);
-        grown.min(self.segment_bytes)
+    /// The size of the segment that follows one of `bytes`. A heavy load needs a larger one at once. A
+    /// light load must have written twice its size first, or it would mostly write zeros.
+    pub(crate) fn bytes_after(&self, bytes: u32, block_bytes: u32, written: Written) -> u32 {
+        let opening_bytes = self.opening_bytes(block_bytes);
+        let bytes = bytes.max(opening_bytes);
+        let grown = bytes.saturating_mul(GROWTH).min(self.segment_bytes);
+        let is_heavy = written.bytes * LIGHT_WRITES_MIN > written.writes * u64::from(opening_bytes);
+        if is_heavy || written.bytes >= 2 * u64::from(grown) { grown } else { bytes.min(grown) }
     }
 
     pub(crate) fn header(&self, id: SegmentId, block_bytes: u32) -> SegmentHeader {

@@ -132,6 +132,7 @@ impl<D: Disk> Log<D> {
             );
         }
         self.advance_tail(bytes, last_index);
+        self.written_bytes += bytes as u64;
         let number = self.writes.submit(self.tail().end_position());
         if restart.is_some() {
             self.restart_pending = false;

@@ -364,8 +364,8 @@ fn the_next_segment_is_filled_in_step_with_the_appends() {
         append(log, next, next + 1, 0, 32 << 10);
         prepare(log);
     };
-    // The first two segments take 3 and 15 of them.
-    for _ in 0..3 + 15 + 16 {
+    // The first three segments take 3, 3 and 15 of them.
+    for _ in 0..3 + 3 + 15 + 16 {
         append_32_kib(&mut log);
     }
     assert!(is_filling(), "a quarter of the segment is used");
@@ -403,10 +403,10 @@ fn a_start_writes_few_zeros_and_a_large_append_still_gets_a_segment() {
 
     append(&mut log, 2, 3, 0, 300 << 10);
     prepare(&mut log);
-    assert!(segments() == 2 && log.has_space(1 << 20));
-    assert!(!log.has_space(3 << 20), "the ready segment has 2 MiB");
+    assert!(segments() == 2 && log.has_space(400 << 10));
+    assert!(!log.has_space(3 << 20), "the ready segment has 512 KiB");
     let replacement = log.prepare().expect("a larger one is needed");
-    assert!(log.has_space(1 << 20), "space that was promised stays");
+    assert!(log.has_space(400 << 10), "space that was promised stays");
     log.finish_preparation(block_on(replacement.run())).expect("prepares");
     assert!(segments() == 3 && log.has_space(3 << 20));
     append(&mut log, 3, 4, 0, 3 << 20);
@@ -415,8 +415,29 @@ fn a_start_writes_few_zeros_and_a_large_append_still_gets_a_segment() {
 }
 
 #[test]
+fn a_light_load_writes_at_most_twice_as_many_zeros_as_entries() {
+    let disk = MemoryDisk::new(BLOCK);
+    let options = LogOptions { segment_bytes: 4 << 20, ..options() };
+    let (mut log, _) = block_on(Log::open(disk.clone(), options)).expect("opens");
+    let mut sizes = Vec::new();
+    for index in 1..20_000 {
+        append(&mut log, index, index + 1, 0, 100);
+        prepare(&mut log);
+        let names = disk.names();
+        for name in names.iter().filter(|name| name.ends_with(".segment")).skip(sizes.len()) {
+            sizes.push(disk.bytes(name).len() as u64);
+            let zeros: u64 = sizes[1..].iter().sum();
+            // The first segments get their zeros in one step.
+            let zeros_max = 2 * index * u64::from(BLOCK) + sizes[0];
+            assert!(zeros <= zeros_max, "{sizes:?} at {index}");
+        }
+    }
+    assert_eq!(sizes.last(), Some(&(4 << 20)), "the segments that can be reused");
+}
+
+#[test]
 fn segments_shrink_with_the_free_space() {
-    for (capacity, next_bytes) in [(64 << 20, 2 << 20), (12 << 20, 1 << 20), (4 << 20, 512 << 10)] {
+    for (capacity, next_bytes) in [(24 << 20, 2 << 20), (12 << 20, 1 << 20), (4 << 20, 512 << 10)] {
         let disk = MemoryDisk::new(BLOCK);
         disk.set_capacity(capacity);
         let options = LogOptions { segment_bytes: 8 << 20, ..options() };
