@@ -29,11 +29,13 @@ pub fn shortage(pool: &Pool) -> Amounts {
     let overdue = |kind| waiters.overdue(kind).map(|ticket| ticket.bytes);
     Amounts::from_fn(|kind| {
         let excess = match kind {
-            // Clients get smaller parts, or are refused, before anybody waits for these two.
-            Kind::Buffers => pool.used(kind).saturating_sub(pool.room(kind) / 3 * 2),
+            // Clients are refused before anybody waits for these.
             Kind::Connections => pool.excess_of_connections(),
-            // New connections can leave these with less room than they have.
-            Kind::Requests | Kind::Work => pool.used(kind).saturating_sub(pool.room(kind) / 8 * 7),
+            // New connections can leave these with less room than they have. Buffers also get tiny
+            // before anybody waits. Spare ones stay below this mark.
+            Kind::Requests | Kind::Buffers | Kind::Work => {
+                pool.used(kind).saturating_sub(pool.room(kind) / 8 * 7)
+            }
             Kind::Lasting => 0,
         };
         // In a jam, one request has to get its memory from buffers.

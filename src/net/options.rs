@@ -163,10 +163,10 @@ impl Allowance {
 }
 
 /// What a connection gathers for one send, and what its socket keeps unsent. Each slow reader holds
-/// both, so they are small if the memory limit is.
+/// both, so they are small if the memory limit is. They still take HTTP/2's default window.
 #[inline]
 pub(super) fn send_buffer_bytes(memory: &Pool) -> usize {
-    (memory.capacity() / 512).clamp(64 << 10, SEND_BUFFER_BYTES)
+    (memory.capacity() / 512).clamp(80 << 10, SEND_BUFFER_BYTES)
 }
 
 /// The HTTP/2 receive window of a whole connection. A client can fill it before the server can

@@ -26,6 +26,7 @@ use urd_store::Checked;
 use urd_store::migration::Phase;
 
 use super::held_view::{HeldView, change_bytes};
+use super::long_message::must_split;
 use super::movable::Fixed;
 use super::requests::decode;
 use super::snapshot_barrier::{self, Freshness};
@@ -205,12 +206,36 @@ async fn send<N: Tasks>(
         // Another thread encodes the next message while this one waits for the client, and for its
         // turn among the large reads.
         next_encoding = Box::pin(encode_next(export, None));
-        wait_for_capacity(node, stream, held_view).await?;
+        let free_bytes = wait_for_capacity(node, stream, held_view).await?;
         node.state().turns.wait_for_turn(share).await;
-        stream.send(message);
+        if must_split(held_view.account(), &message, free_bytes) {
+            send_in_parts(node, stream, share, held_view, message.payload()).await?;
+        } else {
+            stream.send(message);
+        }
         tracker.advance(blob_bytes);
         blob_bytes = next_blob_bytes;
     }
+}
+
+/// The grant of the download covers `payload`, so the connection gets only what it can send.
+async fn send_in_parts<N: Tasks>(
+    node: &N,
+    stream: &mut dyn ReplyStream,
+    share: &Share,
+    held_view: &mut HeldView,
+    mut payload: &[u8],
+) -> Result<(), Option<Status>> {
+    stream.begin_message(u32::try_from(payload.len()).expect("invariant: a piece is bounded"));
+    stream.preview_part(payload);
+    while !payload.is_empty() {
+        node.state().turns.wait_for_turn(share).await;
+        let free_bytes = wait_for_capacity(node, stream, held_view).await?;
+        let part;
+        (part, payload) = payload.split_at(free_bytes.min(payload.len()));
+        stream.send_part(Bytes::copy_from_slice(part));
+    }
+    Ok(())
 }
 
 async fn wait_for_disk(node: &impl Tasks, wait: Duration) {
@@ -223,8 +248,8 @@ async fn wait_for_capacity<N: Tasks>(
     node: &N,
     stream: &mut dyn ReplyStream,
     held_view: &mut HeldView,
-) -> Result<(), Option<Status>> {
-    let client_ready = poll_fn(|context| stream.poll_ready(context).map_err(|Cancelled| None));
+) -> Result<usize, Option<Status>> {
+    let client_ready = poll_fn(|context| stream.poll_capacity(context).map_err(|Cancelled| None));
     let member_stopping = after(node.until_draining(), Err(Some(Unavailable::Stopped.into())));
     held_view.wait(node, &mut Fixed, client_ready.or(member_stopping)).await?
 }
