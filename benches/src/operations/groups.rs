@@ -7,6 +7,7 @@ use urd_proto::etcdserverpb::{
     DeleteRangeRequest, DeleteRangeResponse, HashKvRequest, HashKvResponse,
 };
 
+use super::past;
 use super::session::Session;
 
 pub(super) struct Group {
@@ -21,7 +22,7 @@ impl Group {
     }
 }
 
-pub(super) static GROUPS: [Group; 9] = [
+pub(super) static GROUPS: [Group; 11] = [
     Group {
         rows: &["1,000 watchers resume **100,000** changes back, us per watcher"],
         measure: |it| resume(it, it.fixed(1000), it.scaled(100_000)),
@@ -88,6 +89,22 @@ pub(super) static GROUPS: [Group; 9] = [
             "compaction of **30,000** deleted keys, ms",
         ],
         measure: |it| deletion(it),
+    },
+    Group {
+        rows: &[
+            "untidy past: 1,000 keys with **300** versions each, us per list",
+            "untidy past: the same in descending order, us per list",
+            "untidy past: the same sorted by revision, us per list",
+            "untidy past: the same sorted by value, us per list",
+        ],
+        measure: |it| past::versions(it, it.fixed(1000), it.scaled(300)),
+    },
+    Group {
+        rows: &[
+            "untidy past: 100 keys among **20,000** compacted deletions, us per list",
+            "untidy past: the same keys by their lease, us per list",
+        ],
+        measure: |it| past::deletions(it, it.scaled(20_000)),
     },
 ];
 

@@ -3,6 +3,7 @@
 //! [`groups`] has the operations, and [`session`] measures them.
 
 mod groups;
+mod past;
 mod session;
 mod subject;
 

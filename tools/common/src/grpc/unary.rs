@@ -79,7 +79,14 @@ async fn connect_and_call<Q: Message, R: Message + Default>(
     dial: &Dial,
     request: &Q,
 ) -> Result<R, UnaryError> {
-    let Connected { mut transport, mut connection } = dial.connect().await?;
+    call_on(&mut dial.connect().await?, request).await
+}
+
+/// Calls the first method of the dial that has made the connection.
+pub async fn call_on<Q: Message, R: Message + Default>(
+    Connected { transport, connection }: &mut Connected<()>,
+    request: &Q,
+) -> Result<R, UnaryError> {
     // The server's settings allow no stream, or it has already sent GOAWAY.
     if connection.capacity() == 0 {
         return Err(CallError::Unprocessed.into());
@@ -91,10 +98,10 @@ async fn connect_and_call<Q: Message, R: Message + Default>(
             if let Some(finished) = connection.next_finished() {
                 return Poll::Ready(Ok::<_, UnaryError>(finished));
             }
-            if let Poll::Ready(Err(error)) = transport.poll_send(cx, &mut connection) {
+            if let Poll::Ready(Err(error)) = transport.poll_send(cx, connection) {
                 return Poll::Ready(Err(error.into()));
             }
-            std::task::ready!(transport.poll_receive(cx, &mut connection))?;
+            std::task::ready!(transport.poll_receive(cx, connection))?;
         }
     })
     .await?;
