@@ -7,8 +7,8 @@ use std::ops::Range;
 use urd_base::ids::LeaseId;
 use urd_engine::Checked;
 
-use super::keys;
 use super::view::View;
+use super::{keys, v2};
 
 /// A table of the store that can be read with the keys and order of a bbolt bucket, for copies in
 /// etcd's format.
@@ -21,7 +21,7 @@ pub enum ExportedTable {
     Users,
     /// etcd's bucket `authRoles`, which maps names to `authpb.Role`.
     Roles,
-    /// All records of the v2 API, under the same keys as in Urd's storage engine.
+    /// The records of the v2 API with their values inline, under the same keys as in Urd's storage engine.
     V2,
 }
 
@@ -39,7 +39,11 @@ impl ExportedTable {
             while let Some((engine_key, value)) = cursor.try_next()?
                 && let Some(key) = self.bucket_key(engine_key)
             {
-                if !visit(&key, value) {
+                let value = match self {
+                    Self::V2 => v2::exported_record(view.snapshot(), engine_key, value)?,
+                    _ => value.into(),
+                };
+                if !visit(&key, &value) {
                     return Ok(());
                 }
             }
@@ -62,7 +66,7 @@ impl ExportedTable {
             ],
             Self::Users => vec![keys::user(from)..keys::USERS_END.to_vec()],
             Self::Roles => vec![keys::role(from)..keys::ROLES_END.to_vec()],
-            Self::V2 => vec![from.max(keys::V2_BEGIN).to_vec()..keys::V2_END.to_vec()],
+            Self::V2 => vec![v2::exported_keys(from)],
         }
     }
 

@@ -79,10 +79,13 @@ impl V2Progress {
             {
                 v2_meta.auth_enabled = request.value == AUTH_IS_ENABLED;
             }
-            spend(work, work::OPERATION_COST + request.value.len());
+            // A refresh, or a compare that fails, copies a value that the request does not have.
+            let outcome_bytes =
+                outcome.as_ref().map_or_else(|error| error.cause.len(), V2Event::bytes);
+            spend(work, work::OPERATION_COST + request.value.len().max(outcome_bytes));
             self.outcome = Some(Box::new(outcome));
         }
-        ready!(self.remove_pending_contents(engine, v2_meta, work))?;
+        ready!(self.remove_pending_contents(engine, work))?;
         Poll::Ready(Ok(self.outcome.take().expect("invariant: it was set above")))
     }
 
@@ -95,7 +98,7 @@ impl V2Progress {
         work: &mut usize,
     ) -> Poll<Checked<u64>> {
         loop {
-            ready!(self.remove_pending_contents(engine, v2_meta, work))?;
+            ready!(self.remove_pending_contents(engine, work))?;
             if *work == 0 {
                 return Poll::Pending;
             }
@@ -123,7 +126,6 @@ impl V2Progress {
     fn remove_pending_contents(
         &mut self,
         engine: &mut Engine,
-        v2_meta: &mut V2Meta,
         work: &mut usize,
     ) -> Poll<Checked<()>> {
         while let Some(prefix) = &self.pending_contents {
@@ -151,7 +153,7 @@ impl V2Progress {
             self.removed_nodes += batch.len() as u64;
             for (key, value_bytes, expiring_key, apart) in batch {
                 if let Some((value, modified)) = apart {
-                    history::release_value(engine, v2_meta, value, modified)?;
+                    history::release_value(engine, value, modified)?;
                 }
                 if let Some(expiring_key) = expiring_key {
                     engine.remove_known(&expiring_key, 0);

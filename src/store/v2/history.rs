@@ -5,10 +5,12 @@
 //! all take too many bytes. After the bound has shrunk, each request removes only a few more
 //! events, so that none takes long.
 
+use std::borrow::Cow;
+
 use bytes::Bytes;
 use prost::Message;
 use urd_base::limits;
-use urd_engine::{Checked, Engine};
+use urd_engine::{Checked, Engine, EngineReader};
 
 use super::error::{V2Error, V2ErrorCode};
 use super::event::{EventAction, EventNode, V2Event};
@@ -46,6 +48,31 @@ struct Body {
     prev_node: Option<EventNode>,
 }
 
+impl Body {
+    /// The nodes whose values are apart.
+    fn nodes_with(&mut self, uses: ValueUses) -> impl Iterator<Item = (&mut EventNode, ValueRef)> {
+        self.node
+            .as_mut()
+            .zip(uses.value)
+            .into_iter()
+            .chain(self.prev_node.as_mut().zip(uses.prev_value))
+    }
+}
+
+/// The record of an event with all its values inline.
+pub(super) fn with_values<'a>(reader: &EngineReader, record: &'a [u8]) -> Checked<Cow<'a, [u8]>> {
+    let uses = ValueUses::of_event(record);
+    if uses == ValueUses::default() {
+        return Ok(record.into());
+    }
+    let decoded = Head::decode(record).ok().zip(Body::decode(record).ok());
+    let (head, mut body) = decoded.expect("invariant: an event's record was encoded here");
+    for (node, value) in body.nodes_with(uses) {
+        node.value = Some(Bytes::copy_from_slice(value.load(reader)?));
+    }
+    Ok([head.encode_to_vec(), body.encode_to_vec()].concat().into())
+}
+
 /// The [long values](super::value) of a stored event, which its nodes then lack.
 #[derive(Clone, Copy, PartialEq, Message)]
 pub(super) struct ValueUses {
@@ -56,6 +83,9 @@ pub(super) struct ValueUses {
     /// The node went with its directory, so no later event refers to `value`.
     #[prost(bool, tag = "9")]
     pub(super) is_last_use: bool,
+    /// The length of the record [with these values](with_values), or 0 if there are none.
+    #[prost(uint64, tag = "10")]
+    pub(super) whole_bytes: u64,
 }
 
 impl ValueUses {
@@ -71,9 +101,8 @@ impl ValueUses {
 
     /// What an event counts toward the history's limit: its size with all its values.
     pub(super) fn event_bytes(self, record: &[u8]) -> u64 {
-        let values = [self.value, self.prev_value].into_iter().flatten();
-        (keys::history(0).len() + record.len()) as u64
-            + values.map(|value| u64::from(value.bytes)).sum::<u64>()
+        let bytes = if self.whole_bytes > 0 { self.whole_bytes } else { record.len() as u64 };
+        keys::history(0).len() as u64 + bytes
     }
 }
 
@@ -82,7 +111,7 @@ pub(super) fn append_event(
     engine: &mut Engine,
     v2_meta: &mut V2Meta,
     event: &V2Event,
-    uses: ValueUses,
+    mut uses: ValueUses,
     refresh: bool,
     events_max: u64,
 ) -> Checked<()> {
@@ -95,16 +124,16 @@ pub(super) fn append_event(
     };
     // Store the nodes without their key, which the record has once in `Head`, and without a
     // directory's contents.
-    let stored = |node: &EventNode, apart: Option<ValueRef>| EventNode {
-        key: String::new(),
-        nodes: Vec::new(),
-        value: node.value.clone().filter(|_| apart.is_none()),
-        ..*node
+    let without_key =
+        |node: &EventNode| EventNode { key: String::new(), nodes: Vec::new(), ..node.clone() };
+    let mut body = Body {
+        node: Some(without_key(&event.node)),
+        prev_node: event.prev_node.as_ref().map(without_key),
     };
-    let body = Body {
-        node: Some(stored(&event.node, uses.value)),
-        prev_node: event.prev_node.as_ref().map(|node| stored(node, uses.prev_value)),
-    };
+    if uses != ValueUses::default() {
+        uses.whole_bytes = (head.encoded_len() + body.encoded_len()) as u64;
+        body.nodes_with(uses).for_each(|(node, _)| node.value = None);
+    }
     let mut record =
         Vec::with_capacity(head.encoded_len() + body.encoded_len() + uses.encoded_len());
     head.encode(&mut record).expect("invariant: a Vec grows as needed");
@@ -146,12 +175,7 @@ pub(super) fn evict_oldest_event(engine: &mut Engine, v2_meta: &mut V2Meta) -> C
 
 /// Frees the value of a node that goes with its directory, or leaves that to the node's last event,
 /// which has the index `modified`.
-pub(super) fn release_value(
-    engine: &mut Engine,
-    v2_meta: &mut V2Meta,
-    value: ValueRef,
-    modified: u64,
-) -> Checked<()> {
+pub(super) fn release_value(engine: &mut Engine, value: ValueRef, modified: u64) -> Checked<()> {
     let key = keys::history(modified);
     let Some(record) = engine.get(&key)? else {
         value.free(engine);
@@ -160,7 +184,6 @@ pub(super) fn release_value(
     debug_assert_eq!(ValueUses::of_event(record).value, Some(value));
     // Protobuf merges concatenated messages.
     let mark = ValueUses { is_last_use: true, ..ValueUses::default() }.encode_to_vec();
-    v2_meta.event_bytes += mark.len() as u64;
     engine.insert(&key, &[record, &mark].concat())
 }
 

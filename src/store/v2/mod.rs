@@ -20,6 +20,7 @@ mod apply;
 mod check;
 mod error;
 mod event;
+mod export;
 mod get;
 mod history;
 mod import;
@@ -48,6 +49,7 @@ pub use request::{Expiry, V2Request, WriteAction};
 
 pub(super) use apply::V2Progress;
 pub(super) use check::{check, check_values, is_valid_record};
+pub(super) use export::{exported_keys, exported_record};
 pub(super) use meta::V2Meta;
 pub(super) use prefetch::{prefetch, prefetch_expiry};
 pub(super) use record::node_bytes_apart;

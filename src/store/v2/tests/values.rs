@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
-use super::super::{keys, skip_lost_indexes};
+use super::super::{V2Request, keys, skip_lost_indexes};
 use super::{Feed, all_below, delete, first_event, set};
+use crate::ExportedTable;
 use crate::table_scan::TableScan;
 
 const VALUE_BYTES: usize = 20_000;
@@ -52,6 +53,25 @@ fn the_values_of_a_deleted_directory_last_as_long_as_their_events() {
         feed.apply(set("/short", "1")).unwrap();
         assert_eq!(stored_values(&mut feed), left);
     }
+}
+
+#[test]
+fn a_snapshot_has_the_records_of_a_store_whose_values_are_inline() {
+    let exported = |mut feed: Feed| {
+        for nth in 0..6 {
+            feed.apply(set(&format!("/{}/a", nth % 2), &long(nth))).unwrap();
+        }
+        feed.apply(V2Request { refresh: true, ..set("/0/a", "") }).unwrap();
+        feed.apply(delete("/1")).unwrap();
+        let mut records = Vec::new();
+        let collect = |key: &[u8], record: &[u8]| {
+            records.push((key.to_vec(), record.to_vec()));
+            true
+        };
+        ExportedTable::V2.for_each_entry(&feed.view(), &[], collect).unwrap();
+        records
+    };
+    assert!(exported(feed_with_history(5)) == exported(Feed { history: 5, ..Feed::new() }));
 }
 
 #[test]

@@ -95,6 +95,7 @@ compaction_helps
 # v2 keys and their events fill the quota.
 start_with_quota 1000000
 fill v3 2 mode 1
+fill v2 10 '/uploads/{n}' 50000
 fill v2 30 '/uploads/{n}' 50000
 accounts_for 'min(quota["v2_key_bytes"], quota["v2_history_bytes"]) > 0.4 * used'
 du_prints ' /uploads/$'
