@@ -30,11 +30,14 @@ struct Connection {
 
 /// Lasts until it is dropped.
 #[derive(Debug)]
-pub struct Offer(Account);
+pub struct Offer {
+    account: Account,
+    bytes: usize,
+}
 
 impl Drop for Offer {
     fn drop(&mut self) {
-        self.0.all_holdings().for_each(|it| _ = it.offers.fetch_sub(1, Relaxed));
+        self.account.all_holdings().for_each(|it| _ = it.offered.fetch_sub(self.bytes, Relaxed));
     }
 }
 
@@ -92,16 +95,16 @@ impl Account {
 
     /// What the call holds, or else the whole connection, without work that is on offer.
     pub fn held(&self) -> Amounts {
-        let Holdings { held, offers, .. } = self.own();
-        let is_offered = |kind| kind == Kind::Work && offers.load(Relaxed) > 0;
-        Amounts::from_fn(|kind| if is_offered(kind) { 0 } else { held[kind].load(Relaxed) })
+        let mut held = Amounts::from_fn(|kind| self.own().held[kind].load(Relaxed));
+        held[Kind::Work] = held[Kind::Work].saturating_sub(self.own().offered.load(Relaxed));
+        held
     }
 
-    /// Promises that the call frees its work by itself once that is [short](crate::reaper::shortage),
+    /// Promises that the call frees `bytes` of work by itself once that is [short](crate::reaper::shortage),
     /// so that the reaper need not end it.
-    pub fn offer_work(&self) -> Offer {
-        self.all_holdings().for_each(|it| _ = it.offers.fetch_add(1, Relaxed));
-        Offer(self.clone())
+    pub fn offer_work(&self, bytes: usize) -> Offer {
+        self.all_holdings().for_each(|it| _ = it.offered.fetch_add(bytes, Relaxed));
+        Offer { account: self.clone(), bytes }
     }
 
     fn all_holdings(&self) -> impl Iterator<Item = &Arc<Holdings>> {

@@ -16,8 +16,8 @@ pub(super) struct Holdings {
     /// The bytes of buffers for which the pool is not asked.
     pub(super) floor: usize,
     pub(super) incomplete_messages: AtomicUsize,
-    /// The number of [offers](crate::Account::offer_work).
-    pub(super) offers: AtomicUsize,
+    /// The bytes of work that are [on offer](crate::Account::offer_work).
+    pub(super) offered: AtomicUsize,
 }
 
 impl Holdings {

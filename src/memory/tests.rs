@@ -207,8 +207,11 @@ fn work_on_offer_is_no_reason_to_end_its_call_or_its_connection() {
     let call = connection.for_call();
     let _grants = [Kind::Work, Kind::Buffers].map(|kind| call.cover(kind, KIB));
     let held = || [&call, &connection].map(|it| (it.held()[Kind::Work], it.held()[Kind::Buffers]));
-    let offer = call.offer_work();
+    let offer = call.offer_work(KIB);
     assert_eq!(held(), [(0, KIB); 2]);
+    let other_call = connection.for_call().cover(Kind::Work, MIB);
+    assert_eq!(held(), [(0, KIB), (MIB, KIB)], "an offer hides nothing else");
+    drop(other_call);
     drop(offer);
     assert_eq!(held(), [(KIB, KIB); 2]);
 }

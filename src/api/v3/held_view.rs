@@ -79,6 +79,11 @@ impl HeldView {
         self.pin.account()
     }
 
+    /// What the response's own account holds for the view.
+    pub(super) fn own_bytes(&self) -> usize {
+        self.pin.bytes()
+    }
+
     pub(super) fn pinned_bytes(&self) -> usize {
         self.shared_pin.as_ref().map_or(self.pin.bytes(), |pin| pin.borrow().bytes())
     }

@@ -95,10 +95,13 @@ pub(super) async fn send<N: Tasks, M: Parts>(
     let (mut credit, mut sent_bytes, mut turn_bytes) = (Credit::default(), 0, None);
     let mut _cache = None;
     let mut may_make_room_at = node.now() + RENEWAL_INTERVAL;
-    let mut offer = Some(memory.view.account().offer_work());
+    let mut may_get_file = true;
     let mut sent_at = node.now();
     while message.left() > 0 {
         let is_view_lost = memory.view.renew(node, &mut message).is_err();
+        let held_bytes = memory.work.bytes() + memory.view.own_bytes();
+        let offer =
+            (may_get_file && held_bytes > 0).then(|| memory.view.account().offer_work(held_bytes));
         let now = node.now();
         let making_room = (now >= may_make_room_at && is_wanted(&memory, now - sent_at))
             .then(|| node.state().slow_readers.making_room.try_lock().ok())
@@ -117,7 +120,7 @@ pub(super) async fn send<N: Tasks, M: Parts>(
             } else if is_view_lost {
                 return Err(ViewLost.into());
             }
-            offer = None;
+            may_get_file = false;
             may_make_room_at = node.now() + 10 * RENEWAL_INTERVAL;
         }
         drop(making_room);
