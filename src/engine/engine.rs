@@ -92,6 +92,10 @@ impl Engine {
         }
     }
 
+    pub fn has_block_checksums(&self) -> bool {
+        self.data.format == FileFormat::BlockChecksums
+    }
+
     pub(crate) fn from_data(data: EngineReader, next_file_number: u64) -> Self {
         let mut engine = Self { data, ..Self::default() };
         engine.plan.next_file_number = next_file_number;

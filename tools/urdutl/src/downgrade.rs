@@ -25,14 +25,19 @@ pub(crate) fn run(args: &Args, out: &mut impl Write) -> Result<(), Failure> {
     if member.identity()?.is_none() {
         return Err(Failure::Unusable(format!("{shown_dir} has no Urd member")));
     }
-    let version = highest_cluster_version(
-        &Store::open(member.unverified_checkpoint()?)?,
-        &member.open_log()?,
-    )?;
+    let checkpoint = member.unverified_checkpoint()?;
+    let has_new_files = checkpoint.has_block_checksums();
+    let version = highest_cluster_version(&Store::open(checkpoint)?, &member.open_log()?)?;
     if version > PREVIOUS_RELEASE {
         return Err(Failure::Unusable(format!(
             "{shown_dir} has cluster version {version}, which the previous release cannot open: keep \
              this release, or restore a snapshot with that one"
+        )));
+    }
+    if has_new_files {
+        return Err(Failure::Unusable(format!(
+            "{shown_dir} has files that the previous release cannot open: keep this release, or \
+             restore a snapshot with that one"
         )));
     }
     Ok(writeln!(out, "{shown_dir} needs no conversion for the previous release")?)
