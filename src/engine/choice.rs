@@ -217,7 +217,7 @@ fn runs_to_defragment(
     can_shrink(&files[..=last_to_copy], compacted_before).then_some(0..last_to_copy + 1)
 }
 
-/// The oldest runs, if merging them frees at least about a third of their size.
+/// The oldest runs, if merging them frees at least about a third of their size, or half for tables.
 fn runs_with_garbage(
     data: &EngineReader,
     role: FileRole,
@@ -235,8 +235,8 @@ fn runs_with_garbage(
             >= total_entries(old_runs)
     } else {
         // Table records vary widely in size, so measure their garbage in bytes. The runs must be
-        // 1.5 times the size of the live records, plus 2 KiB.
-        2 * total_bytes(old_runs) >= 3 * data.table_bytes + 4096
+        // twice the size of the live records, plus 2 KiB, because a merge copies their values too.
+        total_bytes(old_runs) >= 2 * data.table_bytes + 2048
     };
     // The estimate may also hold for a single run that was merged after the last compaction.
     // Merging it again would gain nothing.
