@@ -40,8 +40,9 @@ pub const UNSAFE_FILES: &[&str] = &[
     "src/runtime/ring/once.rs",             // polls and writes on the ring
     "src/runtime/ring/outbound.rs",         // sends on the ring
     "src/runtime/ring/queue.rs",            // requests that name memory for the kernel
-    "src/runtime/socket.rs",                // the bytes that a client has not received
+    "src/runtime/socket.rs",                // the bytes that a socket has not delivered
     "src/runtime/time_slice.rs",            // sched_setattr, which rustix lacks
+    "src/shard/spill_space.rs",             // sync_file_range, which rustix lacks
     "src/base/usage.rs",                    // getrusage, which rustix lacks
     "tools/urdctl/src/supervisor/child.rs", // a system call between fork and exec
     "tools/testing/fuzz/src/counters.rs", // the compiler's counters of edges, in a build for coverage only
