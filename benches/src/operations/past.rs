@@ -21,9 +21,8 @@ const READS: u64 = 200;
 /// Lists in the order of keys, in reverse, by revision and by value.
 pub(super) fn versions(session: &Session<'_>, keys: u64, versions: u64) -> io::Result<Vec<f64>> {
     let keys = random_keys(keys);
-    for version in 0..versions {
-        write(session, keys.iter().map(|key| put(key, version, 0)))?;
-    }
+    let puts = (0..versions).flat_map(|version| keys.iter().map(move |key| put(key, version, 0)));
+    write(session, puts, keys.len())?;
     let orders = [
         (SortTarget::Key, SortOrder::None),
         (SortTarget::Key, SortOrder::Descend),
@@ -40,10 +39,14 @@ pub(super) fn deletions(session: &Session<'_>, deleted: u64) -> io::Result<Vec<f
     let grant = LeaseGrantRequest { id: LEASE, ttl: 3600 };
     session.call::<LeaseGrantResponse>("/etcdserverpb.Lease/LeaseGrant", &grant)?;
     let keys = random_keys(deleted + LIVE_KEYS as u64);
-    write(session, keys.iter().map(|key| put(key, 0, LEASE)))?;
+    write(session, keys.iter().map(|key| put(key, 0, LEASE)), keys.len())?;
     let delete =
         |key: &String| DeleteRangeRequest { key: key.clone().into(), ..Default::default() };
-    write(session, keys[LIVE_KEYS..].iter().map(delete).map(Request::RequestDeleteRange))?;
+    write(
+        session,
+        keys[LIVE_KEYS..].iter().map(delete).map(Request::RequestDeleteRange),
+        keys.len(),
+    )?;
     session.compact()?;
     let listed = list(session, SortTarget::Key, SortOrder::None, LIVE_KEYS)?;
     let request = LeaseTimeToLiveRequest { id: LEASE, keys: true };
@@ -71,12 +74,18 @@ fn put(key: &str, version: u64, lease: i64) -> Request {
     })
 }
 
-fn write(session: &Session<'_>, requests: impl Iterator<Item = Request>) -> io::Result<()> {
-    let operations: Vec<_> = requests.map(|it| RequestOp { request: Some(it) }).collect();
-    operations.chunks(125).try_for_each(|chunk| {
-        let txn = TxnRequest { success: chunk.to_vec(), ..TxnRequest::default() };
-        session.call::<TxnResponse>("/etcdserverpb.KV/Txn", &txn).map(drop)
-    })
+/// The requests take turns among `keys` keys, and a transaction must not have one twice.
+fn write(
+    session: &Session<'_>,
+    requests: impl Iterator<Item = Request>,
+    keys: usize,
+) -> io::Result<()> {
+    let mut operations = requests.map(|it| RequestOp { request: Some(it) });
+    let txns = std::iter::from_fn(|| {
+        let success: Vec<_> = operations.by_ref().take(keys.min(125)).collect();
+        (!success.is_empty()).then(|| TxnRequest { success, ..TxnRequest::default() })
+    });
+    session.call_each("/etcdserverpb.KV/Txn", txns, |response: TxnResponse| response.succeeded)
 }
 
 fn list(

@@ -100,6 +100,27 @@ impl<'a> Session<'a> {
         response.map_err(|error| io::Error::other(format!("{method}: {error}")))
     }
 
+    /// Makes the calls on one connection. Fails unless each response `is_right`.
+    pub(super) fn call_each<R: Message + Default>(
+        &self,
+        method: &'static str,
+        requests: impl Iterator<Item = impl Message>,
+        is_right: impl Fn(R) -> bool,
+    ) -> io::Result<()> {
+        let endpoint = self.server.connections()?.swap_remove(0);
+        Executor::new()?.run(async {
+            let dial = endpoint.dial(&[method], STEP_TIMEOUT).map_err(io::Error::other)?;
+            let mut connected = dial.connect().await.map_err(io::Error::other)?;
+            for request in requests {
+                let response = unary::call_on(&mut connected, &request).await;
+                if !is_right(response.map_err(io::Error::other)?) {
+                    return Err(io::Error::other(format!("{method} gives a wrong response")));
+                }
+            }
+            Ok(())
+        })
+    }
+
     /// Puts one key, and compacts all history before it.
     pub(super) fn compact(&self) -> io::Result<()> {
         let put = PutRequest { key: "now".into(), ..PutRequest::default() };
@@ -121,28 +142,16 @@ impl<'a> Session<'a> {
         Ok(self.server_cpu(|| self.load(&format!("{line} --total={requests}")))? / requests as f64)
     }
 
-    /// The same for each of `calls` equal calls on one connection. Fails unless each response `is_right`.
+    /// The same for each of `calls` equal calls.
     pub(super) fn cpu_per_call<R: Message + Default>(
         &self,
         method: &'static str,
-        request: &impl Message,
+        request: &(impl Message + Clone),
         calls: u64,
         is_right: impl Fn(R) -> bool,
     ) -> io::Result<f64> {
-        let endpoint = self.server.connections()?.swap_remove(0);
-        let call_all = async {
-            let dial = endpoint.dial(&[method], STEP_TIMEOUT).map_err(io::Error::other)?;
-            let mut connected = dial.connect().await.map_err(io::Error::other)?;
-            for _ in 0..calls {
-                if !is_right(
-                    unary::call_on(&mut connected, request).await.map_err(io::Error::other)?,
-                ) {
-                    return Err(io::Error::other(format!("{method} gives a wrong response")));
-                }
-            }
-            Ok(())
-        };
-        Ok(self.server_cpu(|| Executor::new()?.run(call_all))? / calls as f64)
+        let requests = (0..calls).map(|_| request.clone());
+        Ok(self.server_cpu(|| self.call_each(method, requests, is_right))? / calls as f64)
     }
 
     /// The CPU time of the server and of the tools that `step` runs, in microseconds. The server may
