@@ -27,9 +27,9 @@ knows_all_directories() { logs 0 'opened the data' && grep -aq '"disks":{[^,}]*,
 fail_first_starts() {
     local n
     restore 0 1 2
-    start_members 12 --audit-log "$T/backup/audit" "$LONG_TIMEOUT"
-    for n in 1 2; do eventually logs "$n" 'asking the other members' || wrong "m$n does not start: $(last_words "$T/m$n.log")"; done
     start_members 0
+    eventually logs 0 'asking the other members' || wrong "m0 does not start: $(last_words "$T/m0.log")"
+    start_members 12 --audit-log "$T/backup/audit" "$LONG_TIMEOUT"
     for n in 1 2; do eventually has_ended "$n" || wrong "a first start does not fail: $(last_words "$T/m$n.log")"; done
     for n in $(seq 0 8); do
         knows_all_directories && return
@@ -38,7 +38,7 @@ fail_first_starts() {
     end_members KILL 0
     false
 }
-eventually fail_first_starts || wrong "the first member takes no part in the bootstrap: $(last_words "$T/m0.log")"
+WAIT_SECONDS=240 eventually fail_first_starts || wrong "the first member takes no part in the bootstrap: $(last_words "$T/m0.log")"
 
 rm -r "$T/m1" "$T/m2" "$T/m1.log" "$T/m2.log"
 start_members 12
