@@ -12,7 +12,7 @@ restore() {
             --initial-advertise-peer-urls "http://127.0.0.1:$((P + 10 * n))" >"$T/out" 2>&1 || wrong "no restore: $(last_words "$T/out")"
     done
 }
-has_ended() { ! kill -0 "${pid_of[$1]}" 2>/dev/null; }
+have_ended() { ! kill -0 "${pid_of[1]}" && ! kill -0 "${pid_of[2]}"; } 2>/dev/null
 has_value() { [ "$(at "$1" get key --print-value-only 2>/dev/null)" = "$2" ]; }
 waits() { logs "$1" 'this member waits.* stop m0 at'; }
 
@@ -21,21 +21,16 @@ eventually at 0 put key saved >/dev/null 2>&1 || wrong "no put"
 eventually at 0 snapshot save "$T/backup" >/dev/null 2>&1 || wrong "no backup"
 stop
 
-# A member opens its audit log after the bootstrap, and before it starts raft. Depending on timing, the first member misses the
+# A member opens its audit log after the bootstrap, and before it starts raft. Depending on timing, a member misses the
 # result of the bootstrap, or that names only two directories. Such an attempt is repeated.
 knows_all_directories() { logs 0 'opened the data' && grep -aq '"disks":{[^,}]*,[^,}]*,' "$T/m0/member/snap/urd/disk"; }
 fail_first_starts() {
-    local n
     restore 0 1 2
     start_members 0
     eventually logs 0 'asking the other members' || wrong "m0 does not start: $(last_words "$T/m0.log")"
     start_members 12 --audit-log "$T/backup/audit" "$LONG_TIMEOUT"
-    for n in 1 2; do eventually has_ended "$n" || wrong "a first start does not fail: $(last_words "$T/m$n.log")"; done
-    for n in $(seq 0 8); do
-        knows_all_directories && return
-        back_off "$n"
-    done
-    end_members KILL 0
+    WAIT_SECONDS=10 eventually have_ended && WAIT_SECONDS=3 eventually knows_all_directories && return
+    end_members KILL 0 1 2
     false
 }
 WAIT_SECONDS=240 eventually fail_first_starts || wrong "the first member takes no part in the bootstrap: $(last_words "$T/m0.log")"
