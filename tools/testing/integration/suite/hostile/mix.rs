@@ -142,7 +142,7 @@ async fn stalled_and_greedy_clients_stay_within_the_memory_limit() {
         assert!(peak < LIMIT, "{so_far}: the member has had {peak_mib:.0} MiB");
     }
     in_time("a new client", async { GoodClient::start(&endpoint).await.work().await }).await;
-    in_time("large requests", good.work_with_large_requests()).await;
+    good.work_with_large_requests().await;
 
     server.assert_running("after the mix");
     let peak = peak.load(Relaxed);
@@ -151,9 +151,9 @@ async fn stalled_and_greedy_clients_stay_within_the_memory_limit() {
     assert!(most_charged > LIMIT / 8, "the clients have caused no memory pressure");
 }
 
-async fn in_time(when: &str, work: impl Future<Output = ()>) {
+async fn in_time<T>(when: &str, work: impl Future<Output = T>) -> T {
     let outcome = tokio::time::timeout(ANSWER_MAX, work).await;
-    outcome.unwrap_or_else(|_| panic!("{when}: the well-behaved client is not served"));
+    outcome.unwrap_or_else(|_| panic!("{when}: the well-behaved client is not served"))
 }
 
 /// Writes the data, enables authentication, and returns root's client.
@@ -226,10 +226,12 @@ impl GoodClient {
 
     async fn work_with_large_requests(&mut self) {
         let client = &mut self.client;
-        client.put(put_request("large", &incompressible(1_000_000))).await.expect("a large put");
-        let page = pb::RangeRequest { limit: 40, ..prefix_request("key/") };
-        assert_eq!(client.range(page).await.expect("a large range").kvs.len(), 40);
-        assert_eq!(client.txn(reading_txn("good")).await.expect("a txn").responses.len(), 128);
+        let put = client.put(put_request("large", &incompressible(1_000_000)));
+        in_time("a large put", put).await.expect("a large put");
+        let page = client.range(pb::RangeRequest { limit: 40, ..prefix_request("key/") });
+        assert_eq!(in_time("a large range", page).await.expect("a large range").kvs.len(), 40);
+        let txn = in_time("a large txn", client.txn(reading_txn("good"))).await;
+        assert_eq!(txn.expect("a txn").responses.len(), 128);
     }
 }
 
