@@ -38,11 +38,13 @@ impl View {
     /// proportional to their size.
     #[cfg(any(test, feature = "rigs"))]
     pub fn v2_hash(&self) -> Checked<u32> {
-        let mut records =
-            self.snapshot().cursor_in(keys::EXPIRING_PREFIX, crate::keys::V2_END.to_vec())?;
+        // As exported, because a restored copy has all its values inline.
+        let exported = super::export::exported_keys(&[]);
+        let mut records = self.snapshot().cursor_in(&exported.start, exported.end)?;
         let mut hash = crc32c::crc32c(&self.v2().encode());
         while let Some((key, value)) = records.try_next()? {
-            hash = crc32c::crc32c_append(crc32c::crc32c_append(hash, key), value);
+            let value = super::export::exported_record(self.snapshot(), key, value)?;
+            hash = crc32c::crc32c_append(crc32c::crc32c_append(hash, key), &value);
         }
         Ok(hash)
     }
