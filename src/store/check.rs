@@ -57,6 +57,7 @@ pub fn check_records(view: &View) -> Result<(), StoreFault> {
             return Err(StoreFault::new(&unreadable_record_message(key)));
         }
     }
+    v2::check_values(view)?;
     let mut cursor = view.snapshot().changes(ChangeId::default())?;
     while let Some(change) = cursor.try_next()? {
         let revision = change.id.revision;

@@ -313,9 +313,8 @@ impl Loader {
         }
         engine.publish();
         let store = Store::open(engine)?;
-        let mut fault = None;
-        v2::check_values(&store.view(), &mut |text| fault = Some(StoreFault::new(&text)))?;
-        fault.map_or(Ok(store), Err)
+        v2::check_values(&store.view())?;
+        Ok(store)
     }
 }
 

@@ -213,15 +213,12 @@ impl NodeWriter<'_> {
             EventAction::Set | EventAction::Update | EventAction::CompareAndSwap
         );
         let is_refresh = request.refresh && can_refresh;
-        history::append_event(
-            self.engine,
-            self.v2_meta,
-            &event,
-            self.uses,
-            is_refresh,
-            request.history,
-        )?;
+        self.append_event(&event, is_refresh, request.history)?;
         Ok(event)
+    }
+
+    fn append_event(&mut self, event: &V2Event, is_refresh: bool, events_max: u64) -> Checked<()> {
+        history::append_event(self.engine, self.v2_meta, event, self.uses, is_refresh, events_max)
     }
 
     fn error(&self, code: V2ErrorCode, cause: impl Into<String>) -> V2Error {
@@ -488,14 +485,7 @@ impl NodeWriter<'_> {
             keys::expiring(expired.expiration, existing.created, &keys::node(path.as_str()));
         let event = self.remove_node(EventAction::Expire, &path, &existing)?;
         let is_refresh = false;
-        history::append_event(
-            self.engine,
-            self.v2_meta,
-            &event,
-            self.uses,
-            is_refresh,
-            events_max,
-        )?;
+        self.append_event(&event, is_refresh, events_max)?;
         self.v2_meta.counts.expired += 1;
         Ok(Some(path))
     }

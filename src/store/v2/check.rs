@@ -13,6 +13,7 @@ use super::meta::V2Meta;
 use super::path;
 use super::record::{NodeRecord, is_dir};
 use super::value::ValueRef;
+use crate::fault::StoreFault;
 use crate::keys::V2_NUMBERS_KEY;
 use crate::table_scan::TableScan;
 use crate::view::View;
@@ -59,8 +60,7 @@ pub(crate) fn check(view: &View, mut report_fault: impl FnMut(String)) -> Checke
     }
     let expiring_nodes = check_nodes(view, &mut report_fault)?;
     check_expirations(view, expiring_nodes, &mut report_fault)?;
-    check_events(view, &mut report_fault)?;
-    check_values(view, &mut report_fault)
+    check_events(view, &mut report_fault)
 }
 
 /// Returns the number of nodes with an expiration.
@@ -150,7 +150,14 @@ fn check_events(view: &View, report_fault: &mut impl FnMut(String)) -> Checked<(
     Ok(())
 }
 
-pub(crate) fn check_values(view: &View, report_fault: &mut impl FnMut(String)) -> Checked<()> {
+/// Reads rely on this, so data from a peer or a file must pass it. All records must be decodable.
+pub(crate) fn check_values(view: &View) -> Result<(), StoreFault> {
+    let mut fault = None;
+    report_values(view, &mut |text| fault = Some(StoreFault::new(&text)))?;
+    fault.map_or(Ok(()), Err)
+}
+
+fn report_values(view: &View, report_fault: &mut impl FnMut(String)) -> Checked<()> {
     let snapshot = view.snapshot();
     // The length of each value that has no owner yet.
     let mut unowned = BTreeMap::new();
