@@ -107,7 +107,7 @@ impl<H: ShardHost> Tasks for Shard<H> {
         &self,
         step: impl FnOnce() -> T + Send + 'static,
     ) -> impl Future<Output = T> + 'static {
-        self.host.aside(ReadLength::Long, step)
+        self.state().turns.step(self.host.aside(ReadLength::Long, step))
     }
 
     fn compute<T: Send + 'static>(

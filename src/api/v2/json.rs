@@ -7,12 +7,35 @@ use urd_base::rfc3339::Rfc3339Time;
 use urd_store::v2::{EventNode, V2Error, V2Event};
 
 pub(super) fn event(event: &V2Event) -> String {
-    let mut text = format!(r#"{{"action":"{}""#, event.action.name());
+    event_with_capacity(event, 256)
+}
+
+pub(super) fn event_with_capacity(event: &V2Event, bytes: usize) -> String {
+    let mut text = String::with_capacity(bytes);
+    text.extend([r#"{"action":""#, event.action.name(), "\""]);
     push_node(begin_field(&mut text, "node"), &event.node);
     if let Some(previous) = &event.prev_node {
         push_node(begin_field(&mut text, "prevNode"), previous);
     }
     text + "}\n"
+}
+
+/// At least the bytes that escapes add to the keys and values of `node`, and of those below it.
+pub(super) fn escape_bytes(node: &EventNode) -> usize {
+    const CHUNK_BYTES: usize = 4096;
+    let (mut nodes, mut text, mut bytes) = (vec![std::slice::from_ref(node)], String::new(), 0);
+    while let Some(siblings) = nodes.pop() {
+        for node in siblings {
+            let value = node.value.as_deref().unwrap_or_default();
+            for chunk in value.chunks(CHUNK_BYTES).chain([node.key.as_bytes()]) {
+                text.clear();
+                push_string(&mut text, chunk);
+                bytes += text.len() - chunk.len() - r#""""#.len();
+            }
+            nodes.extend(node.dir.then_some(&node.nodes[..]));
+        }
+    }
+    bytes
 }
 
 /// An event as JSON without its nodes, for `noValueOnSuccess`.
@@ -180,6 +203,14 @@ mod tests {
              {\"key\":\"/a\",\"value\":\"1\",\"modifiedIndex\":4,\"createdIndex\":4},\
              {\"key\":\"/b\",\"value\":\"2\",\"modifiedIndex\":5,\"createdIndex\":5}]}}\n"
         );
+    }
+
+    #[test]
+    fn the_growth_by_escapes_is_known_before_encoding() {
+        let nodes = vec![file("/d/<", &"<a>".repeat(5000), 1), file("/d/b", "\"é\"", 2)];
+        let inner = EventNode { key: "/d".to_owned(), dir: true, nodes, ..EventNode::default() };
+        let root = EventNode { dir: true, nodes: vec![inner], ..EventNode::default() };
+        assert_eq!(escape_bytes(&root), 5 * 10_001 + 2);
     }
 
     #[test]

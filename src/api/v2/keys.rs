@@ -169,11 +169,19 @@ async fn list<N: Tasks>(
         }
     };
     let (index, is_one_key) = (event.index, !event.node.dir);
-    let json = match listing.bytes() {
-        ..=JSON_ON_SHARD_BYTES_MAX => json::event(&event),
-        _ => node.compute(move || json::event(&event)).await,
+    let json = if listing.bytes() <= JSON_ON_SHARD_BYTES_MAX {
+        json::event(&event)
+    } else {
+        // Escapes can make the JSON six times as long.
+        let measure = with_owned_state(event, |event| json::escape_bytes(&event.node));
+        let (event, escape_bytes) = node.compute(measure).await;
+        let needed = listing.held_bytes() + escape_bytes;
+        if let Some(needs) = lacks(needed, is_one_key) {
+            return Ok(needs);
+        }
+        let json_bytes_max = needed - listing.bytes();
+        node.compute(move || json::event_with_capacity(&event, json_bytes_max)).await
     };
-    // Escapes can make the JSON six times as long.
     Ok(lacks(json.len(), is_one_key).unwrap_or_else(|| Listed::Json(json.into(), index)))
 }
 

@@ -4,13 +4,13 @@
 //! transaction, or an [old view](super::held_view). If others need that memory, the rest of the
 //! message goes to a temporary file.
 
-use std::future::poll_fn;
+use std::future::{pending, poll_fn};
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_lite::future::poll_once;
+use futures_lite::future::{or, poll_once};
 use urd_base::coverage::RarePath;
 use urd_base::limits::{RANGE_SLICE_BYTES, RESPONSE_STALL_MAX};
 use urd_memory::{Grant, Kind, reaper};
@@ -92,8 +92,8 @@ pub(super) async fn send<N: Tasks, M: Parts>(
     let length =
         u32::try_from(message_bytes).expect("invariant: the size of a response is limited");
     stream.begin_message(length);
-    let (mut credit, mut sent_bytes, mut turn_bytes) = (Credit::default(), 0, None);
-    let mut _cache = None;
+    let (mut credit, mut sent_bytes) = (Credit::default(), 0);
+    let (mut _cache, mut making_room) = (None, None);
     let mut may_make_room_at = node.now() + RENEWAL_INTERVAL;
     let mut may_get_file = true;
     let mut sent_at = node.now();
@@ -103,10 +103,8 @@ pub(super) async fn send<N: Tasks, M: Parts>(
         let offer =
             (may_get_file && held_bytes > 0).then(|| memory.view.account().offer_work(held_bytes));
         let now = node.now();
-        let making_room = (now >= may_make_room_at && is_wanted(&memory, now - sent_at))
-            .then(|| node.state().slow_readers.making_room.try_lock().ok())
-            .flatten();
-        if is_view_lost || making_room.is_some() {
+        let must_make_room = now >= may_make_room_at && is_wanted(&memory, now - sent_at);
+        if is_view_lost || must_make_room && making_room.is_some() {
             if let Some(file) = create_file(node, message.left()).await {
                 let mut spilled = Spilled { file, bytes: 0 };
                 let mut sent = Box::pin(spilled.fill(node, message, stream, share)).await;
@@ -122,24 +120,28 @@ pub(super) async fn send<N: Tasks, M: Parts>(
             }
             may_get_file = false;
             may_make_room_at = node.now() + 10 * RENEWAL_INTERVAL;
+            continue;
         }
-        drop(making_room);
-        let free_bytes = match memory.view.pause(node, poll_fn(|it| stream.poll_capacity(it))).await
-        {
-            Ok(Some(Ok(bytes))) => bytes,
-            Ok(None) => continue,
+        making_room = None;
+        let turn_to_make_room = async {
+            if !must_make_room {
+                return pending().await;
+            }
+            making_room = Some(node.state().slow_readers.making_room.lock().await);
+            Ok(None)
+        };
+        let capacity = async { poll_fn(|it| stream.poll_capacity(it)).await.map(Some) };
+        let free_bytes = match memory.view.pause(node, or(turn_to_make_room, capacity)).await {
+            Ok(Some(Ok(Some(bytes)))) => bytes,
+            Ok(Some(Ok(None)) | None) => continue,
             ended => {
                 drop_off_thread_if_large(node, message, memory.work.bytes()).await;
                 return Err(ended.err().unwrap_or(CANCELLED));
             }
         };
-        // After the turn the capacity is checked again, because other calls may have filled the
-        // connection's send buffer meanwhile.
-        let Some(granted_bytes) = turn_bytes.take() else {
-            turn_bytes = Some(node.state().turns.next_part(share, &mut credit, free_bytes).await);
+        let Some(part_bytes) = take_turn(node, stream, share, &mut credit, free_bytes).await else {
             continue;
         };
-        let part_bytes = free_bytes.min(granted_bytes);
         let part;
         (message, part) =
             run_read_step(node, message, move |message| message.part(part_bytes)).await?;
@@ -163,6 +165,20 @@ pub(super) async fn send<N: Tasks, M: Parts>(
         }
     }
     Ok(())
+}
+
+/// Waits for a turn, and returns the size of the next part. `None` if the stream can take none any
+/// more, as when other calls have filled the connection's send buffer meanwhile.
+async fn take_turn(
+    node: &impl Tasks,
+    stream: &mut dyn ReplyStream,
+    share: &Share,
+    credit: &mut Credit,
+    free_bytes: usize,
+) -> Option<usize> {
+    let turn_bytes = node.state().turns.next_part(share, credit, free_bytes).await;
+    let free_bytes = poll_once(poll_fn(|context| stream.poll_capacity(context))).await?.ok()?;
+    Some(free_bytes.min(turn_bytes))
 }
 
 /// Whether others need the memory of a message whose client has taken nothing for `idle_time`.
@@ -221,11 +237,13 @@ impl Spilled {
             let capacity = async { Ok(poll_fn(|context| stream.poll_capacity(context)).await?) };
             let stalled = || Err(stalled_for_too_long());
             let free_bytes = with_timeout(node, RESPONSE_STALL_MAX, capacity, stalled).await?;
-            let bytes = node.state().turns.next_part(share, &mut credit, free_bytes).await;
+            let Some(bytes) = take_turn(node, stream, share, &mut credit, free_bytes).await else {
+                continue;
+            };
             let mut part = vec![0; (bytes as u64).min(self.bytes - offset) as usize];
             let file = Arc::clone(&self.file);
             let read = move || file.read_at(&mut part, offset).map(|()| part);
-            let part = node.compute(read).await.map_err(file_failure)?;
+            let part = node.state().turns.step(node.compute(read)).await.map_err(file_failure)?;
             offset += part.len() as u64;
             stream.send_part(part.into());
         }

@@ -1,6 +1,7 @@
 //! Tasks that wait for their turn.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
@@ -13,6 +14,9 @@ use super::rounds::{Rounds, Share};
 const TURN_BYTES: usize = 1 << 20;
 /// Bytes that a task may encode in one turn while other tasks wait.
 const CONTENDED_TURN_BYTES: usize = 128 * 1024;
+/// No turn begins while other threads have this many steps to finish. Each holds a part that no grant
+/// covers, and that its connection has not counted yet.
+const STEPS_MAX: usize = 4;
 
 /// Bytes that a task may still send in its turn.
 #[derive(Debug, Default)]
@@ -28,8 +32,24 @@ pub struct Turns {
     waiting_count: Arc<AtomicUsize>,
     /// For each queued read, the channel that grants its turn.
     waiting_reads: RefCell<Rounds<oneshot::Sender<()>>>,
-    /// Wakes the task that grants turns to large reads. It sleeps while none is queued.
-    read_queued: Signal,
+    steps: Rc<Steps>,
+}
+
+#[derive(Default)]
+struct Steps {
+    under_way: Cell<usize>,
+    /// Wakes the task that grants turns, when a read is queued or a step ends.
+    changed: Signal,
+}
+
+/// Counts as a step until it is dropped.
+struct Step(Rc<Steps>);
+
+impl Drop for Step {
+    fn drop(&mut self) {
+        self.0.under_way.update(|count| count - 1);
+        self.0.changed.set();
+    }
 }
 
 impl Turns {
@@ -42,9 +62,23 @@ impl Turns {
         let (grant, granted) = oneshot::channel();
         self.waiting_count.fetch_add(1, Relaxed);
         self.waiting_reads.borrow_mut().push(share, grant);
-        self.read_queued.set();
+        self.steps.changed.set();
         // This fails only when the shard ends.
         granted.await.ok();
+    }
+
+    /// Extends a turn until `work` on another thread has finished.
+    pub fn step<F: Future>(&self, work: F) -> impl Future<Output = F::Output> + use<F> {
+        self.steps.under_way.update(|count| count + 1);
+        let step = Step(Rc::clone(&self.steps));
+        async move {
+            let _step = step;
+            work.await
+        }
+    }
+
+    fn is_busy(&self) -> bool {
+        self.steps.under_way.get() >= STEPS_MAX
     }
 
     /// Waits until the task may encode the next part of a response, and returns the part's size:
@@ -52,7 +86,7 @@ impl Turns {
     /// queuing for a turn costs as much as encoding 100 KB.
     pub async fn next_part(&self, share: &Share, credit: &mut Credit, bytes: usize) -> usize {
         let is_contended = || !self.waiting_reads.borrow().is_empty();
-        if credit.bytes_left < bytes || is_contended() {
+        if credit.bytes_left < bytes || is_contended() || self.is_busy() {
             self.wait_for_turn(share).await;
             credit.bytes_left = TURN_BYTES;
         }
@@ -64,9 +98,9 @@ impl Turns {
         bytes
     }
 
-    /// Gives a turn to the next waiting large read. False if none waits.
+    /// Gives a turn to the next waiting large read. False if none waits, or if earlier turns have not ended.
     pub fn grant(&self) -> bool {
-        loop {
+        while !self.is_busy() {
             let next = self.waiting_reads.borrow_mut().pop();
             let Some(grant) = next else { return false };
             self.waiting_count.fetch_sub(1, Relaxed);
@@ -75,13 +109,14 @@ impl Turns {
                 return true;
             }
         }
+        false
     }
 
-    /// Waits until a large read is queued for a turn. Only one task may call this, since only one
+    /// Waits until a large read can get a turn. Only one task may call this, since only one
     /// waker is stored.
     pub async fn wanted(&self) {
-        while self.waiting_reads.borrow().is_empty() {
-            self.read_queued.wait().await;
+        while self.waiting_reads.borrow().is_empty() || self.is_busy() {
+            self.steps.changed.wait().await;
         }
     }
 }
@@ -124,6 +159,22 @@ mod tests {
         assert!(waits.as_mut().poll(context).is_ready());
         assert!(!turns.grant());
         assert_eq!(turns.waiting_count.load(Relaxed), 0);
+    }
+
+    #[test]
+    fn no_part_is_encoded_while_many_steps_are_unfinished() {
+        let turns = Turns::default();
+        let context = &mut Context::from_waker(Waker::noop());
+        let own = share(1);
+        let mut steps: Vec<_> = (0..STEPS_MAX).map(|_| turns.step(async {})).collect();
+        let mut credit = Credit { bytes_left: TURN_BYTES };
+        let mut part = pin!(turns.next_part(&own, &mut credit, 1));
+        let mut wanted = pin!(turns.wanted());
+        assert!(part.as_mut().poll(context).is_pending());
+        assert!(wanted.as_mut().poll(context).is_pending() && !turns.grant());
+        assert!(pin!(steps.remove(0)).poll(context).is_ready());
+        assert!(wanted.as_mut().poll(context).is_ready() && turns.grant());
+        assert_eq!(part.as_mut().poll(context), Poll::Ready(1));
     }
 
     #[test]

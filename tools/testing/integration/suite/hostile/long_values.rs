@@ -93,6 +93,27 @@ fn a_v2_write_that_gets_no_memory_times_out_unapplied() {
 }
 
 #[test]
+fn a_v2_listing_that_escapes_make_too_long_is_not_encoded() {
+    if only_urd(REASON) {
+        return;
+    }
+    let server = start();
+    let endpoint = server.endpoint();
+    let body = format!("value={}", "\u{1}".repeat(100_000));
+    for nth in 0..100 {
+        let path = &format!("/v2/keys/dir/{nth}");
+        let put = RawRequest { method: "PUT", path, headers: FORM, body: body.as_bytes() };
+        assert_eq!(exchange(&endpoint, ANSWER_MAX, &put).expect("a put").status, 201);
+    }
+    let before = process::resident_bytes_peak(server.pid());
+    let get = RawRequest { method: "GET", path: "/v2/keys/dir", headers: &[], body: b"" };
+    let refusal = exchange(&endpoint, ANSWER_MAX, &get).expect("a response");
+    assert!(refusal.body.contains(r#""errorCode":300"#), "{:.100}", refusal.body);
+    let growth = process::resident_bytes_peak(server.pid()).saturating_sub(before);
+    assert!(growth < 50 << 20, "{:.0} MiB", process::mib(growth));
+}
+
+#[test]
 fn unread_v2_values_wait_for_memory() {
     if only_urd(REASON) {
         return;

@@ -53,6 +53,27 @@ async fn pause(hurries: &watch::Receiver<bool>) {
     }
 }
 
+async fn read_slowly(mut body: h2::RecvStream, hurries: &watch::Receiver<bool>) -> BytesMut {
+    let mut received = BytesMut::new();
+    while let Some(data) = body.data().await {
+        let data = data.expect("a response that is not cut off");
+        received.extend_from_slice(&data);
+        for step in data.chunks(4096) {
+            pause(hurries).await;
+            body.flow_control().release_capacity(step.len()).expect("a window of ours");
+        }
+    }
+    received
+}
+
+fn newest_first(prefix: &str) -> pb::RangeRequest {
+    pb::RangeRequest {
+        sort_target: SortTarget::Mod.into(),
+        sort_order: SortOrder::Descend.into(),
+        ..prefix_request(prefix)
+    }
+}
+
 impl SlowCalls {
     fn new(server: &Server) -> Self {
         Self {
@@ -67,21 +88,22 @@ impl SlowCalls {
         let expected = client.range(request.clone()).await.expect("a range");
         let expected = crc32fast::hash(&expected.encode_to_vec());
         let message = request.encode_to_vec();
-        let mut body = begin(&self.endpoint, "/etcdserverpb.KV/Range", &message, 65_535).await;
+        let body = begin(&self.endpoint, "/etcdserverpb.KV/Range", &message, 65_535).await;
         let hurries = self.hurries.subscribe();
         self.calls.spawn(async move {
-            let mut received = BytesMut::new();
-            while let Some(data) = body.data().await {
-                let data = data.expect("a response that is not cut off");
-                received.extend_from_slice(&data);
-                for step in data.chunks(4096) {
-                    pause(&hurries).await;
-                    body.flow_control().release_capacity(step.len()).expect("a window of ours");
-                }
-            }
+            let received = read_slowly(body, &hurries).await;
             let response =
                 pb::RangeResponse::decode(&received[GRPC_HEAD_BYTES..]).expect("a range");
             assert_eq!(crc32fast::hash(&response.encode_to_vec()), expected);
+        });
+    }
+
+    /// The download may wait for memory first.
+    fn snapshot(&mut self) {
+        let (endpoint, hurries) = (self.endpoint.clone(), self.hurries.subscribe());
+        self.calls.spawn(async move {
+            let body = begin(&endpoint, "/etcdserverpb.Maintenance/Snapshot", &[], 65_535).await;
+            read_slowly(body, &hurries).await;
         });
     }
 
@@ -147,17 +169,52 @@ async fn slow_sorted_lists_make_room_for_further_sorts() {
     let server = start(64);
     let mut client = Client::connect(&server.endpoint()).await;
     load(&mut client, &"long key ".repeat(100), 5000, b"value").await;
-    let newest_first = pb::RangeRequest {
-        sort_target: SortTarget::Mod.into(),
-        sort_order: SortOrder::Descend.into(),
-        ..prefix_request("long key")
-    };
     let mut slow = SlowCalls::new(&server);
     for _ in 0..8 {
-        slow.range(&mut client, newest_first.clone()).await;
+        slow.range(&mut client, newest_first("long key")).await;
     }
     assert!(slow.calls.try_join_next().is_none(), "a sort has waited for a slow client");
     slow.finish().await;
+}
+
+/// A checkpoint wakes all paused responses together, so from then on they act in step.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn paused_sorted_lists_make_room_one_right_after_another() {
+    if only_urd(REASON) {
+        return;
+    }
+    let server = start(64);
+    let endpoint = server.endpoint();
+    let mut client = Client::connect(&endpoint).await;
+    load(&mut client, &"item ".repeat(200), 100, &[7; 2000]).await;
+    load(&mut client, &"long key ".repeat(100), 8000, b"value").await;
+    let message = newest_first("item").encode_to_vec();
+    let mut paused = Vec::new();
+    for _ in 0..150 {
+        paused.push(begin(&endpoint, "/etcdserverpb.KV/Range", &message, 4096).await);
+    }
+    load(&mut client, "log/", 100, &incompressible(100_000)).await;
+    let sort =
+        tokio::time::timeout(Duration::from_secs(45), client.range(newest_first("long key")));
+    assert_eq!(sort.await.expect("room within a few seconds").expect("a sort").kvs.len(), 8000);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn slow_snapshots_leave_room_for_a_sort() {
+    if only_urd(REASON) {
+        return;
+    }
+    let server = start(128);
+    let endpoint = server.endpoint();
+    let mut client = Client::connect(&endpoint).await;
+    load(&mut client, &"long key ".repeat(100), 6000, b"value").await;
+    let mut slow = SlowCalls::new(&server);
+    (0..16).for_each(|_| slow.snapshot());
+    wait_until("downloads that wait", READY_TIMEOUT, || {
+        metric(&endpoint, "urd_memory_reads_waiting") > 0.0
+    });
+    client.range(newest_first("long key")).await.expect("a sort");
+    assert!(slow.calls.try_join_next().is_none(), "the sort has waited for a slow client");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
