@@ -175,17 +175,23 @@ impl Blob {
         }
     }
 
+    /// The salt with which the body ends, if it has one.
+    pub(crate) fn salt(&self) -> Checked<Option<Salt>> {
+        Ok(self.numbers_before(self.len(), SALT_BYTES)?.u64().and_then(Salt::decode))
+    }
+
     /// Reads the `bytes` bytes with which the body ends, or which precede its salt if it has one.
     pub(crate) fn footer(&self, bytes: usize) -> Checked<BlobFooter<'_>> {
-        let before = |end: usize, bytes| {
-            let begin = end.checked_sub(bytes);
-            let begin = begin.ok_or_else(|| self.damage(0, "the file is too short"))?;
-            let read = if self.needs_checks() { Self::read } else { Self::read_unverified };
-            read(self, begin..end).map(|unread| ByteReader { unread })
-        };
-        let salt = before(self.len(), SALT_BYTES)?.u64().and_then(Salt::decode);
+        let salt = self.salt()?;
         let end = self.len() - if salt.is_some() { SALT_BYTES } else { 0 };
-        Ok(BlobFooter { numbers: before(end, bytes)?, offset: end - bytes, salt })
+        Ok(BlobFooter { numbers: self.numbers_before(end, bytes)?, offset: end - bytes, salt })
+    }
+
+    fn numbers_before(&self, end: usize, bytes: usize) -> Checked<ByteReader<'_>> {
+        let begin = end.checked_sub(bytes);
+        let begin = begin.ok_or_else(|| self.damage(0, "the file is too short"))?;
+        let read = if self.needs_checks() { Self::read } else { Self::read_unverified };
+        read(self, begin..end).map(|unread| ByteReader { unread })
     }
 
     #[inline(never)]

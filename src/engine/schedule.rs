@@ -18,7 +18,7 @@ use crate::manifest::Manifest;
 use crate::output::{FileRole, FileSource, OutputFile};
 use crate::plan::Defragmentation;
 use crate::reader::EngineReader;
-use crate::run::{Merge, Run, total_bytes, total_entries};
+use crate::run::{Merge, Run, RunFormat, total_bytes, total_entries};
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct JobStatistics {
@@ -78,8 +78,8 @@ impl EngineReader {
         let estimated_bytes =
             input_bytes / input_entries.max(1) * input_entries.saturating_sub(obsolete_entries);
         let has_filter = positions.start > 0;
-        let merge =
-            Merge::new(inputs, compacted_before, has_filter, self.format.salt_for(file_number));
+        let format = RunFormat::of_file(self.format.salt_for(file_number));
+        let merge = Merge::new(inputs, compacted_before, has_filter, format);
         OutputFile::new(role, file_number, FileSource::Merge(Box::new(merge)), estimated_bytes)
     }
 
@@ -100,8 +100,12 @@ impl Engine {
                 RarePath::MergeForReads.mark_test_coverage();
                 let (index, compacted_before) = self.data.index(role);
                 let has_filter = true;
-                let merge =
-                    Merge::new(index.runs[runs].to_vec(), compacted_before, has_filter, None);
+                let merge = Merge::new(
+                    index.runs[runs].to_vec(),
+                    compacted_before,
+                    has_filter,
+                    RunFormat::Memory,
+                );
                 let (index, merges) = self.index_mut(role);
                 merges.freeze(index);
                 let work = JobWork::MergeInMemory(role, Box::new(merge));

@@ -57,11 +57,18 @@ impl Index {
             let may_have_changes = revisions.end > start
                 && revisions.start < search.found.end
                 && probe.as_ref().map_or(Ok(true), |probe| run.may_have(probe))?;
-            if may_have_changes && !search.read(RunCursor::new(run), revisions)? {
-                return Ok(None);
+            if !may_have_changes {
+                continue;
+            }
+            for tree in run.trees().rev() {
+                if revisions.start < search.found.end
+                    && !search.read(RunCursor::new(tree), &revisions)?
+                {
+                    return Ok(None);
+                }
             }
         }
-        if !search.read(RunCursor::of_leaf(self.buffer_as_leaf()), query.revisions.clone())? {
+        if !search.read(RunCursor::of_leaf(self.buffer_as_leaf()), &query.revisions)? {
             return Ok(None);
         }
         search.found.changes.sort_unstable_by_key(|entry| entry.id);
@@ -70,8 +77,8 @@ impl Index {
 }
 
 impl<'a> Search<'a, '_> {
-    /// Adds the changes of a run that covers `revisions`. Returns false to give up.
-    fn read(&mut self, mut cursor: RunCursor<'a>, revisions: Range<Revision>) -> Checked<bool> {
+    /// Adds the changes of a tree whose run covers `revisions`. Returns false to give up.
+    fn read(&mut self, mut cursor: RunCursor<'a>, revisions: &Range<Revision>) -> Checked<bool> {
         let ChangeQuery { first_key, last_key, changes_max, .. } = *self.query;
         let start = self.query.revisions.start;
         let is_in_range = |entry: &IndexEntry<'_>| match last_key {
@@ -85,7 +92,7 @@ impl<'a> Search<'a, '_> {
                 self.found.changes.push(entry);
                 cursor.next_entry()?;
                 while self.found.changes.len() > changes_max {
-                    if !self.halve(&revisions) {
+                    if !self.halve(revisions) {
                         return Ok(false);
                     }
                 }
@@ -94,7 +101,8 @@ impl<'a> Search<'a, '_> {
                 }
                 continue;
             }
-            self.skipped_keys += 1;
+            // The newest tree has the same keys, and has just been read within the bound.
+            self.skipped_keys += usize::from(!cursor.is_in_older_tree());
             if self.skipped_keys > SKIPPED_KEYS_MAX {
                 return Ok(false);
             }

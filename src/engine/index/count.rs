@@ -4,13 +4,13 @@
 use super::Index;
 use crate::change::ChangeId;
 use crate::damage::{Checked, unwrap_heap_read};
-use crate::run::{KeyBounds, LiveKeyCounter};
+use crate::run::{KeyBounds, LiveKeyCounter, trees_of};
 
 /// The progress of a resumable count of keys. All its steps must read the same snapshot.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct CountProgress {
-    counted_runs: usize,
-    /// Where to resume in the first run that is not completely counted.
+    counted_trees: usize,
+    /// Where to resume in the first tree that is not completely counted.
     resume_offset: u64,
     live_keys: i64,
 }
@@ -36,10 +36,10 @@ impl Index {
             resume_offset: progress.resume_offset,
             live_keys: progress.live_keys,
         };
-        for (run_index, run) in self.runs.iter().enumerate().skip(progress.counted_runs) {
-            if !counter.add_run(run, bounds)? {
+        for (tree_index, tree) in trees_of(&self.runs).enumerate().skip(progress.counted_trees) {
+            if !counter.add_tree(tree, bounds)? {
                 *progress = CountProgress {
-                    counted_runs: run_index,
+                    counted_trees: tree_index,
                     resume_offset: counter.resume_offset,
                     live_keys: counter.live_keys,
                 };

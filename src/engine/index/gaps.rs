@@ -8,12 +8,12 @@
 use super::Index;
 use crate::change::ChangeId;
 use crate::damage::{Checked, unwrap_heap_read};
-use crate::run::{Direction, KeyBounds, LiveKeyCounter, Run};
+use crate::run::{Direction, KeyBounds, LiveKeyCounter, Tree, trees_of};
 
-/// The search ends when no run has more entries in question, because stepping over them is cheaper.
+/// The search ends when no tree has more entries in question, because stepping over them is cheaper.
 const STEPPED_ENTRIES_MAX: u64 = 8;
 /// The entries that one count may read. Only a count of the past can need more than a leaf at each
-/// end of each run.
+/// end of each tree.
 const COUNTED_ENTRIES_MAX: usize = 16 * 1024;
 
 pub(super) enum Gap<'a> {
@@ -33,10 +33,13 @@ impl Index {
         direction: Direction,
         until: ChangeId,
     ) -> Checked<Gap<'a>> {
-        let mut runs: Vec<&Run> = self.runs.iter().map(|run| &**run).collect();
-        runs.retain(|run| run.footer.oldest_revision <= until.revision);
-        let mut pivot = pivot_of(&mut runs, bounds)?;
-        match self.has_live_key(&runs, bounds, until)? {
+        let mut trees: Vec<Tree<'_>> = trees_of(&self.runs).collect();
+        trees.retain(|tree| {
+            tree.run.footer.oldest_revision <= until.revision
+                && (!tree.is_older || tree.has_weights())
+        });
+        let mut pivot = pivot_of(&mut trees, bounds)?;
+        match self.has_live_key(&trees, bounds, until)? {
             Some(true) => {}
             Some(false) => return Ok(Gap::Whole),
             None => return Ok(Gap::Unknown),
@@ -47,25 +50,25 @@ impl Index {
                 Direction::Ascending => halves,
                 Direction::Descending => [halves[1], halves[0]],
             };
-            let Some(is_near) = self.has_live_key(&runs, near, until)? else { break };
+            let Some(is_near) = self.has_live_key(&trees, near, until)? else { break };
             bounds = if is_near { near } else { far };
-            pivot = pivot_of(&mut runs, bounds)?;
+            pivot = pivot_of(&mut trees, bounds)?;
         }
         Ok(Gap::Narrowed(bounds))
     }
 
-    /// `runs` must include all that have an entry in `bounds`. `None` if counting reads too much.
+    /// `trees` must include all that have a weight in `bounds`. `None` if counting reads too much.
     fn has_live_key(
         &self,
-        runs: &[&Run],
+        trees: &[Tree<'_>],
         bounds: KeyBounds<'_>,
         until: ChangeId,
     ) -> Checked<Option<bool>> {
         let budget_entries = &mut { COUNTED_ENTRIES_MAX };
         let mut counter = LiveKeyCounter { until, budget_entries, resume_offset: 0, live_keys: 0 };
-        for run in runs {
+        for tree in trees {
             counter.resume_offset = 0;
-            if !counter.add_run(run, bounds)? {
+            if !counter.add_tree(*tree, bounds)? {
                 return Ok(None);
             }
         }
@@ -74,13 +77,13 @@ impl Index {
     }
 }
 
-/// A key that halves the entries in `bounds` of the run that has the most of them, unless it has only
-/// a few. Removes the runs that have none.
-fn pivot_of<'a>(runs: &mut Vec<&'a Run>, bounds: KeyBounds<'_>) -> Checked<Option<&'a [u8]>> {
+/// A key that halves the entries in `bounds` of the tree that has the most of them, unless it has only
+/// a few. Removes the trees that have none.
+fn pivot_of<'a>(trees: &mut Vec<Tree<'a>>, bounds: KeyBounds<'_>) -> Checked<Option<&'a [u8]>> {
     let (mut pivot, mut most_entries) = (None, STEPPED_ENTRIES_MAX);
-    for position in (0..runs.len()).rev() {
-        match runs[position].middle(bounds)? {
-            None => _ = runs.swap_remove(position),
+    for position in (0..trees.len()).rev() {
+        match trees[position].middle(bounds)? {
+            None => _ = trees.swap_remove(position),
             Some(middle) if middle.entries > most_entries => {
                 (pivot, most_entries) = (Some(middle.key), middle.entries);
             }

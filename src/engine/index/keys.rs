@@ -20,7 +20,7 @@ pub struct KeyCursor<'a> {
     index: &'a Index,
     until: ChangeId,
     direction: Direction,
-    /// The cursors of the runs. Each is at the newest entry of a key.
+    /// The cursors of the trees. Each is at its first entry of a key.
     queue: RunQueue<'a>,
     /// The keys in a row so far that were not live.
     gap_keys: u32,
@@ -32,9 +32,9 @@ pub struct KeyCursor<'a> {
 impl<'a> KeyCursor<'a> {
     /// The cursor yields nothing before a seek.
     fn new(index: &'a Index, charging: Charging, until: ChangeId, direction: Direction) -> Self {
-        let runs = index.runs.iter().filter(|run| run.footer.oldest_revision <= until.revision);
-        let mut cursors = Vec::with_capacity(index.runs.len() + 1);
-        cursors.extend(runs.map(|run| RunCursor::new(run)));
+        let trees = || index.runs.iter().flat_map(|run| run.trees_at(until));
+        let mut cursors = Vec::with_capacity(trees().count() + 1);
+        cursors.extend(trees().map(RunCursor::new));
         cursors.push(RunCursor::of_leaf(index.buffer_as_leaf()));
         Self {
             index,
@@ -129,7 +129,7 @@ impl<'a> KeyCursor<'a> {
     #[inline]
     fn step(&mut self) -> Checked<Option<(&'a [u8], Option<IndexEntry<'a>>)>> {
         let Some((key, mut cursor_index)) = self.queue.sorted.pop() else { return Ok(None) };
-        // Several runs may have the key, and come newest first. Take the first entry up to `until`,
+        // Several trees may have the key, and come newest first. Take the first entry up to `until`,
         // and move all past the key.
         let mut visible_entry: Option<IndexEntry<'a>> = None;
         let mut is_newer_run_in_file = false;
@@ -162,9 +162,11 @@ impl<'a> KeyCursor<'a> {
                 if other_run_at_key.is_none() {
                     cursor.charge(dead_steps, self.charging.portion);
                 }
-            } else if is_hidden && was_in_file == cursor.is_in_file() {
+            } else if is_hidden && was_in_file == cursor.is_in_file() && !cursor.is_in_older_tree()
+            {
                 // A file's entry that is hidden by one in memory does not count, because new writes
-                // would soon hide it again.
+                // would soon hide it again. Neither does an entry of an older tree, where a merge
+                // would leave it.
                 cursor.charge(steps, self.charging.portion);
             }
             self.queue.enqueue(cursor_index, self.direction);

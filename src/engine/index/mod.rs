@@ -25,7 +25,7 @@ pub(crate) use self::writer::{MemoryMerges, run_count_to_merge};
 use crate::change::ChangeId;
 use crate::damage::{Checked, unwrap_heap_read};
 use crate::run::filter::{FilterProbe, KeyHash};
-use crate::run::{IndexEntry, Run, RunCursor, RunNode, RunQueue, find_newest};
+use crate::run::{IndexEntry, Run, RunCursor, RunNode, RunQueue, find_newest, trees_of};
 
 /// The compacted revision of the tables. They have no history, so all their entries have the
 /// default id, and a merge keeps only the newest of each key.
@@ -99,9 +99,9 @@ impl Index {
     /// Reads all entries from the key `from` on: sorted by key, each key's newest entry
     /// first.
     pub(crate) fn entries(&self, from: &[u8]) -> Checked<RunQueue<'_>> {
-        let runs = self.runs.iter().map(|run| RunCursor::new(run));
+        let trees = trees_of(&self.runs).map(RunCursor::new);
         let mut entries =
-            RunQueue::new(runs.chain([RunCursor::of_leaf(self.buffer_as_leaf())]).collect());
+            RunQueue::new(trees.chain([RunCursor::of_leaf(self.buffer_as_leaf())]).collect());
         entries.seek(from)?;
         Ok(entries)
     }

@@ -11,7 +11,7 @@ use urd_base::ids::Revision;
 use super::Index;
 use crate::change::ChangeId;
 use crate::damage::unwrap_heap_read;
-use crate::run::{IndexEntry, Merge, Run, total_bytes};
+use crate::run::{IndexEntry, Merge, Run, RunFormat, total_bytes};
 use crate::sizes::EngineSizes;
 
 /// The write buffer becomes a run at this size, even with fewer than
@@ -22,7 +22,7 @@ const COPIED_BUFFER_BYTES_MAX: usize = 768;
 /// Bytes that each incremental merge of index runs reads per byte added to the index.
 const MERGE_BYTES_PER_NEW_BYTE: usize = 4;
 /// Approximate size of a small run without its entries and their offsets.
-const RUN_OVERHEAD_BYTES: usize = 128;
+const RUN_OVERHEAD_BYTES: usize = 160;
 const MERGED_RUNS_MIN: usize = 4;
 
 /// How many of the newest runs to merge, or 0. `sizes` lists the oldest run first. Takes as many
@@ -134,7 +134,7 @@ impl Index {
                 self.runs[first_to_merge..].to_vec(),
                 compacted_before,
                 has_filter,
-                None,
+                RunFormat::Memory,
             );
             merges
                 .unfinished

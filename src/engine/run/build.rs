@@ -1,12 +1,16 @@
 //! Builds a run from sorted entries. The same entries give the same bytes.
+//!
+//! Both trees are filled in one pass, and a node is written when it is full, so their nodes
+//! interleave.
 
 use urd_base::coverage::RarePath;
 use urd_base::ids::Revision;
 use urd_base::numbers::{ByteReader, put_numbers};
 
 use super::filter::{self, KeyHash};
+use super::footer::{Footer, RunFormat, TreeFooter};
 use super::node::{BRANCH_BYTES, NodeBuilder, common_prefix_length};
-use super::{ChildPointer, Footer, IndexEntry};
+use super::{ChildPointer, IndexEntry};
 use crate::blob::PAGE_BYTES;
 use crate::blocks::{Salt, checksum_bytes_for};
 use crate::change::{ChangeId, encode_revision};
@@ -16,6 +20,7 @@ use crate::map::prefetch_lines;
 const PADDING_BYTES_MAX: usize = 256;
 /// A leaf's next entry is expected to be at most this much larger than the previous one.
 const ENTRY_MARGIN_BYTES: usize = 16;
+const PENDING_HASHES_MAX: usize = 128;
 
 /// Where a leaf that begins at `offset` should end: at the first page boundary that gives it at
 /// least half a page. Most leaves are one page, so a look-up reads one page from the disk.
@@ -49,66 +54,56 @@ impl Default for Level {
     }
 }
 
-pub(super) struct RunBuilder {
+/// What the two trees of a run share as they write their nodes.
+struct NodeWriter {
+    /// The offset of the next node.
+    offset: usize,
+    salt: Option<Salt>,
+}
+
+struct TreeBuilder {
     /// The unfinished node of each level, the leaf first.
     levels: Vec<Level>,
     /// The last key of the previous leaf. `None` while the first leaf is built.
     previous_leaf_last_key: Option<Vec<u8>>,
-    filter: Vec<u8>,
-    /// Hashes of the current leaf's keys. They are added to the Bloom filter only when the leaf is
-    /// complete, which gives the CPU time to prefetch the filter's cache lines.
-    pending_hashes: Vec<KeyHash>,
-    footer: Footer,
-    salt: Option<Salt>,
+    footer: TreeFooter,
 }
 
-impl RunBuilder {
-    /// Begins a run with a Bloom filter of `filter_bytes` (0: none). `compacted_before` is only
-    /// recorded in the run's footer. With a `salt`, the run gets block checksums.
-    pub(super) fn new(filter_bytes: usize, compacted_before: Revision, salt: Option<Salt>) -> Self {
-        let footer = Footer {
-            oldest_revision: Revision::MAX,
-            compacted_before,
-            filter_bytes: filter_bytes as u64,
-            ..Footer::default()
-        };
+impl TreeBuilder {
+    fn new() -> Self {
         Self {
             levels: vec![Level::default()],
             previous_leaf_last_key: None,
-            filter: vec![0; filter_bytes],
-            pending_hashes: Vec::new(),
-            footer,
-            salt,
+            footer: TreeFooter::default(),
         }
     }
 
-    /// Adds the next entry, and appends complete nodes to `out`. `cell` is the encoded entry, if
-    /// the caller already has it.
     #[inline(always)]
-    pub(super) fn push(&mut self, entry: &IndexEntry<'_>, cell: Option<&[u8]>, out: &mut Vec<u8>) {
+    fn last_key(&self) -> Option<&[u8]> {
+        self.levels[0].node.last_key().or(self.previous_leaf_last_key.as_deref())
+    }
+
+    #[inline(always)]
+    fn push(
+        &mut self,
+        entry: &IndexEntry<'_>,
+        cell: Option<&[u8]>,
+        writer: &mut NodeWriter,
+        out: &mut Vec<u8>,
+    ) {
         let Level { node, totals } = &mut self.levels[0];
-        let footer = &mut self.footer;
-        let revision = entry.id.revision;
         let node_bytes_before = node.bytes();
         node.push(entry, cell);
-        footer.entry_count += 1;
-        footer.oldest_revision = footer.oldest_revision.min(revision);
-        footer.newest_revision = footer.newest_revision.max(revision);
+        self.footer.entry_count += 1;
         if entry.live_key_delta() != 0 {
-            footer.creations_and_deletions += 1;
-            footer.live_key_delta += entry.live_key_delta();
+            self.footer.creations_and_deletions += 1;
             totals.prefix_sum += entry.live_key_delta();
-            totals.oldest_revision = totals.oldest_revision.min(revision);
-            totals.newest_revision = totals.newest_revision.max(revision);
+            totals.oldest_revision = totals.oldest_revision.min(entry.id.revision);
+            totals.newest_revision = totals.newest_revision.max(entry.id.revision);
         }
-        if !self.filter.is_empty() {
-            let hash = KeyHash::of(entry.key);
-            prefetch_lines(&self.filter[hash.block_offset(self.filter.len())..], 1);
-            self.pending_hashes.push(hash);
-        }
-        let leaf_bytes = leaf_end(footer.nodes_end as usize) - footer.nodes_end as usize;
+        let leaf_bytes = leaf_end(writer.offset) - writer.offset;
         let leaf_target_bytes =
-            leaf_bytes - self.salt.map_or(0, |_| checksum_bytes_for(leaf_bytes));
+            leaf_bytes - writer.salt.map_or(0, |_| checksum_bytes_for(leaf_bytes));
         // Estimate the next entry's size from the entry just added, to end the leaf before it
         // overflows its page. The rest of the page becomes padding, so the cap bounds the wasted
         // space.
@@ -116,14 +111,14 @@ impl RunBuilder {
             (node.bytes() - node_bytes_before + ENTRY_MARGIN_BYTES).min(PADDING_BYTES_MAX);
         if node.bytes() + next_entry_bytes > leaf_target_bytes {
             node.pad(leaf_target_bytes.max(node.bytes()));
-            self.end_node(0, out);
+            self.end_node(0, writer, out);
         }
     }
 
     /// Appends the unfinished node of `level` (0 is the leaf) to `out`, and adds a cell for it to
     /// its parent.
     #[inline(never)]
-    fn end_node(&mut self, level: usize, out: &mut Vec<u8>) {
+    fn end_node(&mut self, level: usize, writer: &mut NodeWriter, out: &mut Vec<u8>) {
         if self.levels.len() == level + 1 {
             self.levels.push(Level::default());
         }
@@ -131,9 +126,6 @@ impl RunBuilder {
         let mut first_entry = current.node.entry(0);
         let totals = std::mem::replace(&mut current.totals, ChildPointer::EMPTY);
         if level == 0 {
-            for hash in self.pending_hashes.drain(..) {
-                hash.add_to(&mut self.filter);
-            }
             first_entry = shortest_separator(self.previous_leaf_last_key.as_deref(), first_entry);
             let last = current.node.entry(current.node.len() - 1);
             last.key.clone_into(self.previous_leaf_last_key.get_or_insert_default());
@@ -146,7 +138,7 @@ impl RunBuilder {
         put_numbers(
             &mut payload,
             &[
-                self.footer.nodes_end,
+                writer.offset as u64,
                 parent_totals.prefix_sum.cast_unsigned(),
                 encode_revision(totals.oldest_revision),
                 encode_revision(totals.newest_revision),
@@ -155,17 +147,15 @@ impl RunBuilder {
         let separator =
             IndexEntry { is_live: false, was_live: false, payload: &payload, ..first_entry };
         parent.node.push(&separator, None);
-        let offset = self.footer.nodes_end as usize;
-        self.footer.nodes_end += current.node.finish(level > 0, self.salt, offset, out) as u64;
+        writer.offset += current.node.finish(level > 0, writer.salt, writer.offset, out);
         if parent.node.bytes() >= BRANCH_BYTES && parent.node.len() >= 2 {
             RarePath::FullBranch.mark_test_coverage();
-            self.end_node(level + 1, out);
+            self.end_node(level + 1, writer, out);
         }
     }
 
-    pub(super) fn finish(&mut self, out: &mut Vec<u8>) {
-        // End the unfinished nodes from the leaf upwards, until the root is found. A run without
-        // entries has no nodes.
+    /// Ends the unfinished nodes from the leaf upwards, until the root is found.
+    fn finish(&mut self, writer: &mut NodeWriter, out: &mut Vec<u8>) -> TreeFooter {
         let mut level = 0;
         while self.footer.entry_count > 0 {
             let node = &self.levels[level].node;
@@ -176,26 +166,95 @@ impl RunBuilder {
                     .u64()
                     .expect("it was encoded here");
                 self.footer.height = level as u64 - 1;
-                // The height has no limit, but the simulator must reach a tree with three levels of
-                // branches.
+                // Trees can be taller, but the simulator must reach three levels of branches.
                 RarePath::TallRun.mark_test_coverage_if(self.footer.height >= 3);
                 break;
             }
             if node.len() > 0 {
-                self.end_node(level, out);
+                self.end_node(level, writer, out);
             }
             level += 1;
         }
-        let nodes_end = self.footer.nodes_end as usize;
+        self.footer
+    }
+}
+
+pub(super) struct RunBuilder {
+    newest: TreeBuilder,
+    older: TreeBuilder,
+    writer: NodeWriter,
+    filter: Vec<u8>,
+    /// Hashes that are added to the Bloom filter in batches, which gives the CPU time to prefetch
+    /// the filter's cache lines.
+    pending_hashes: Vec<KeyHash>,
+    footer: Footer,
+    format: RunFormat,
+}
+
+impl RunBuilder {
+    /// Begins a run with a Bloom filter of `filter_bytes` (0: none). `compacted_before` is only
+    /// recorded in the run's footer.
+    pub(super) fn new(filter_bytes: usize, compacted_before: Revision, format: RunFormat) -> Self {
+        let footer = Footer {
+            oldest_revision: Revision::MAX,
+            compacted_before,
+            filter_bytes: filter_bytes as u64,
+            ..Footer::default()
+        };
+        Self {
+            newest: TreeBuilder::new(),
+            older: TreeBuilder::new(),
+            writer: NodeWriter { offset: 0, salt: format.salt() },
+            filter: vec![0; filter_bytes],
+            pending_hashes: Vec::new(),
+            footer,
+            format,
+        }
+    }
+
+    /// Adds the next entry, and appends complete nodes to `out`. `cell` is the encoded entry, if
+    /// the caller already has it.
+    #[inline(always)]
+    pub(super) fn push(&mut self, entry: &IndexEntry<'_>, cell: Option<&[u8]>, out: &mut Vec<u8>) {
+        let footer = &mut self.footer;
+        footer.oldest_revision = footer.oldest_revision.min(entry.id.revision);
+        footer.newest_revision = footer.newest_revision.max(entry.id.revision);
+        footer.live_key_delta += entry.live_key_delta();
+        let is_older = self.format.has_older_tree() && self.newest.last_key() == Some(entry.key);
+        if !is_older && !self.filter.is_empty() {
+            if self.pending_hashes.len() == PENDING_HASHES_MAX {
+                self.add_pending_hashes();
+            }
+            let hash = KeyHash::of(entry.key);
+            prefetch_lines(&self.filter[hash.block_offset(self.filter.len())..], 1);
+            self.pending_hashes.push(hash);
+        }
+        let tree = if is_older { &mut self.older } else { &mut self.newest };
+        tree.push(entry, cell, &mut self.writer, out);
+    }
+
+    #[inline(never)]
+    fn add_pending_hashes(&mut self) {
+        for hash in self.pending_hashes.drain(..) {
+            hash.add_to(&mut self.filter);
+        }
+    }
+
+    pub(super) fn finish(&mut self, out: &mut Vec<u8>) {
+        self.footer.newest = self.newest.finish(&mut self.writer, out);
+        self.footer.older = self.older.finish(&mut self.writer, out);
+        let NodeWriter { offset: nodes_end, salt } = self.writer;
+        self.footer.nodes_end = nodes_end as u64;
         // Pad with zeros, so that the Bloom filter begins at a multiple of its block size.
         let filter_offset = nodes_end.next_multiple_of(filter::BLOCK_BYTES);
         out.resize(out.len() + filter_offset - nodes_end, 0);
-        if let Some(salt) = self.salt {
+        self.add_pending_hashes();
+        if let Some(salt) = salt {
             filter::add_checksums(&mut self.filter, filter_offset, salt);
         }
         out.append(&mut self.filter);
-        self.footer.encode(out);
-        if let Some(salt) = self.salt {
+        self.footer.encode(self.format, out);
+        if let Some(salt) = salt {
             salt.encode(out);
         }
     }
@@ -212,11 +271,12 @@ mod tests {
     fn the_bytes_of_a_run_never_change() {
         let checksums =
             [FileFormat::PageChecksums, FileFormat::BlockChecksums].map(checksum_of_run);
-        assert_eq!(checksums, [1_182_134_636, 2_948_807_810]);
+        assert_eq!(checksums, [1_182_134_636, 611_866_789]);
     }
 
     fn checksum_of_run(format: FileFormat) -> u32 {
-        let mut builder = RunBuilder::new(1024, Revision(0), format.salt_for(7));
+        let mut builder =
+            RunBuilder::new(1024, Revision(0), RunFormat::of_file(format.salt_for(7)));
         let mut bytes = Vec::new();
         for number in 0..3000 {
             let key = format!("{}{:04}", "long/".repeat(40), number / 3);
@@ -231,7 +291,7 @@ mod tests {
             builder.push(&entry, None, &mut bytes);
         }
         builder.finish(&mut bytes);
-        assert_eq!(builder.footer.height, 2);
+        assert_eq!(builder.footer.newest.height, 2);
         crc32fast::hash(&bytes)
     }
 }

@@ -1,20 +1,20 @@
-//! Counts the creations minus the deletions of keys in a range of one index run, up to a change.
+//! Counts the creations minus the deletions of keys in a range of one tree, up to a change.
 //!
 //! A branch has the sum below each cell, and the revisions of the entries that make it up. So only
 //! those subtrees are read in which the range ends, or which have creations or deletions from both
 //! before and after the change.
 
-use super::{ChildPointer, Run, RunNode};
+use super::{ChildPointer, Run, RunNode, Tree};
 use crate::change::ChangeId;
 use crate::damage::Checked;
 
-/// A resumable sum of the creations minus the deletions of keys in one run.
+/// A resumable sum of the creations minus the deletions of keys in one tree.
 pub(crate) struct LiveKeyCounter<'a> {
     pub(crate) until: ChangeId,
     /// How many more entries may be read before the count pauses.
     pub(crate) budget_entries: &'a mut usize,
     /// The nodes before this offset are already counted. That covers whole subtrees, because a node
-    /// is stored after all nodes below it. Reset it for each run.
+    /// is stored after all nodes below it. Reset it for each tree.
     pub(crate) resume_offset: u64,
     pub(crate) live_keys: i64,
 }
@@ -29,16 +29,16 @@ pub(crate) struct KeyBounds<'a> {
 
 impl LiveKeyCounter<'_> {
     /// Returns false if the budget ran out first.
-    pub(crate) fn add_run(&mut self, run: &Run, bounds: KeyBounds<'_>) -> Checked<bool> {
-        let footer = &run.footer;
-        let is_counted = self.resume_offset > footer.root_offset;
+    pub(crate) fn add_tree(&mut self, tree: Tree<'_>, bounds: KeyBounds<'_>) -> Checked<bool> {
+        let root_offset = tree.footer().root_offset;
+        let is_counted = self.resume_offset > root_offset;
         if is_counted
-            || footer.creations_and_deletions == 0
-            || footer.oldest_revision > self.until.revision
+            || !tree.has_weights()
+            || tree.run.footer.oldest_revision > self.until.revision
         {
             return Ok(true);
         }
-        self.add_node(run, footer.root_offset, bounds)
+        self.add_node(tree.run, root_offset, bounds)
     }
 
     pub(crate) fn add_leaf(&mut self, leaf: &RunNode<'_>, bounds: KeyBounds<'_>) -> Checked<()> {

@@ -1,9 +1,10 @@
-//! Reads the entries of a run in their order.
+//! Reads the entries of a tree in their order.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use super::filter::FilterProbe;
+use super::tree::{Parent, Tree};
 use super::{IndexEntry, Run, RunNode};
 use crate::change::ChangeId;
 use crate::damage::Checked;
@@ -16,7 +17,7 @@ const STEPS_PER_SEEK: u64 = 8;
 /// A merge prefetches this far beyond the entry that it takes.
 const PREFETCH_DISTANCE_BYTES: usize = 1024;
 
-/// The entry at which a scan of a whole run continues. The default is the run's first entry.
+/// The entry at which a scan of a whole tree continues. The default is the tree's first entry.
 #[derive(Clone, Copy, Default)]
 pub(super) struct RunPosition {
     /// The entry is in the first leaf at or after this byte offset.
@@ -27,15 +28,15 @@ pub(super) struct RunPosition {
 #[derive(Default)]
 pub(crate) struct RunCursor<'a> {
     /// `None` if the cursor reads only `leaf`, such as the write buffer.
-    pub(crate) run: Option<&'a Run>,
+    tree: Option<Tree<'a>>,
     /// Whether the cursor reads ahead.
     is_full_scan: bool,
     leaf: RunNode<'a>,
-    /// The parent of the leaf that the last seek from the root has found. Empty if there is none.
-    parent: RunNode<'a>,
+    parent: Parent<'a>,
     entry_index: usize,
+    /// The next leaf begins at or after this offset.
     next_node_offset: usize,
-    /// `None` before the first seek, and at the end of the run.
+    /// `None` before the first seek, and at the end of the tree.
     pub(crate) entry: Option<IndexEntry<'a>>,
     /// The encoded bytes of `entry`.
     pub(super) cell: &'a [u8],
@@ -45,8 +46,8 @@ pub(crate) struct RunCursor<'a> {
 
 impl<'a> RunCursor<'a> {
     #[inline]
-    pub(crate) fn new(run: &'a Run) -> Self {
-        Self { run: Some(run), ..Self::default() }
+    pub(crate) fn new(tree: Tree<'a>) -> Self {
+        Self { tree: Some(tree), ..Self::default() }
     }
 
     #[inline]
@@ -55,9 +56,9 @@ impl<'a> RunCursor<'a> {
     }
 
     /// A cursor for a merge or a check.
-    pub(super) fn for_full_scan(run: &'a Run, from: RunPosition) -> Checked<Self> {
+    pub(super) fn for_full_scan(tree: Tree<'a>, from: RunPosition) -> Checked<Self> {
         let mut cursor =
-            Self { is_full_scan: true, next_node_offset: from.node_offset, ..Self::new(run) };
+            Self { is_full_scan: true, next_node_offset: from.node_offset, ..Self::new(tree) };
         cursor.next_leaf()?;
         cursor.entry_index = from.entry_index;
         cursor.load_entry()?;
@@ -81,8 +82,8 @@ impl<'a> RunCursor<'a> {
     /// Moves to the first entry that is not before `(key, id)`.
     #[inline]
     pub(crate) fn seek(&mut self, key: &[u8], id: ChangeId) -> Checked<()> {
-        if let Some(run) = self.run {
-            self.leaf = run.leaf_of(key, id, &mut self.parent)?;
+        if let Some(tree) = self.tree {
+            self.leaf = tree.leaf_of(key, id, &mut self.parent)?;
             self.next_node_offset = self.leaf.end_offset();
         }
         self.entry_index = self.leaf.count_before(key, id)?;
@@ -91,16 +92,17 @@ impl<'a> RunCursor<'a> {
 
     /// Like `seek`, but faster if the entry is in the current leaf or in one of its siblings.
     fn seek_nearby(&mut self, key: &[u8], id: ChangeId) -> Checked<()> {
-        let Some(run) = self.run else { return self.seek(key, id) };
+        let Some(Tree { run, .. }) = self.tree else { return self.seek(key, id) };
         // A position at either end of a node may belong to another one.
         let is_inside = |node: &RunNode<'_>, count| 0 < count && count < node.len();
         self.entry_index = self.leaf.count_before(key, id)?;
         if !is_inside(&self.leaf, self.entry_index) {
-            let children = self.parent.count_up_to(key, id)?;
-            if !is_inside(&self.parent, children) {
+            let children = self.parent.node.count_up_to(key, id)?;
+            if !is_inside(&self.parent.node, children) {
                 return self.seek(key, id);
             }
-            let offset = self.parent.child_offset(children - 1)?;
+            self.parent.child_index = children - 1;
+            let offset = self.parent.node.child_offset(children - 1)?;
             run.prefetch_slots(offset);
             self.leaf = run.node(offset)?;
             self.next_node_offset = self.leaf.end_offset();
@@ -126,13 +128,13 @@ impl<'a> RunCursor<'a> {
     }
 
     /// Moves to the newest index entry of the greatest key below `key`. If `key` is `None`, of the
-    /// run's greatest key.
+    /// tree's greatest key.
     pub(crate) fn seek_before(&mut self, key: Option<&[u8]>) -> Checked<()> {
         let count_before = |node: &RunNode<'_>| {
             key.map_or(Ok(node.len()), |it| node.count_before(it, ChangeId::MAX))
         };
-        self.entry = match self.run {
-            Some(run) => run.last_entry_before(count_before)?,
+        self.entry = match self.tree {
+            Some(tree) => tree.last_entry_before(count_before)?,
             None => count_before(&self.leaf)?
                 .checked_sub(1)
                 .map(|index| self.leaf.entry(index))
@@ -154,7 +156,7 @@ impl<'a> RunCursor<'a> {
     /// Prefetches the next cells into the CPU's cache, which does not follow a reader across pages.
     #[inline(always)]
     pub(super) fn prefetch_ahead(&self) {
-        if let Some(run) = self.run {
+        if let Some(Tree { run, .. }) = self.tree {
             let bytes = run.blob.raw_bytes();
             let offset = self.cell.as_ptr().addr() - bytes.as_ptr().addr();
             prefetch_lines(bytes.get(offset + PREFETCH_DISTANCE_BYTES..).unwrap_or_default(), 1);
@@ -175,23 +177,31 @@ impl<'a> RunCursor<'a> {
         Ok(())
     }
 
-    /// Moves to the beginning of the next leaf. Returns false at the end of the run. Skips the
-    /// branch nodes, which are stored between the leaves.
+    /// Moves to the beginning of the next leaf. Returns false at the end of the tree.
     fn next_leaf(&mut self) -> Checked<bool> {
-        let Some(run) = self.run else { return Ok(false) };
-        while self.next_node_offset < run.nodes_end() {
-            let node = run.node(self.next_node_offset)?;
-            if self.is_full_scan {
-                run.blob.read_ahead(node.offset(), node.end_offset());
-            }
-            self.next_node_offset = node.end_offset();
-            if !node.is_branch() {
-                self.leaf = node;
-                self.entry_index = 0;
-                return Ok(true);
-            }
+        let Some(tree) = self.tree else { return Ok(false) };
+        let offset = if self.parent.child_index + 1 < self.parent.node.len() {
+            self.parent.child_index += 1;
+            self.parent.node.child_offset(self.parent.child_index)?
+        } else if !self.parent.is_last
+            && let Some((offset, parent)) = tree.first_leaf_from(self.next_node_offset)?
+        {
+            self.parent = parent;
+            offset
+        } else {
+            return Ok(false);
+        };
+        // A scan of a forged tree must end too.
+        if offset < self.next_node_offset {
+            return Err(tree.run.blob.damage(offset, "a leaf is out of order"));
         }
-        Ok(false)
+        self.leaf = tree.run.node(offset)?;
+        if self.is_full_scan {
+            tree.run.blob.read_ahead(self.next_node_offset, self.leaf.end_offset());
+        }
+        self.next_node_offset = self.leaf.end_offset();
+        self.entry_index = 0;
+        Ok(true)
     }
 
     /// Like `seek`, for a cursor that is not after that entry. Returns the cost in steps.
@@ -219,7 +229,11 @@ impl<'a> RunCursor<'a> {
     }
 
     pub(crate) fn is_in_file(&self) -> bool {
-        self.run.is_some_and(|run| run.blob.file_id().is_some())
+        self.tree.is_some_and(|tree| tree.run.blob.file_id().is_some())
+    }
+
+    pub(crate) fn is_in_older_tree(&self) -> bool {
+        self.tree.is_some_and(|tree| tree.is_older)
     }
 
     /// Charges the run with `steps` that a merge would have saved. Threads share the run, so it
@@ -228,7 +242,7 @@ impl<'a> RunCursor<'a> {
     pub(crate) fn charge(&mut self, steps: u64, portion: u64) {
         self.wasted_steps += steps;
         if self.wasted_steps > portion
-            && let Some(run) = self.run
+            && let Some(Tree { run, .. }) = self.tree
         {
             run.wasted_steps.fetch_add(std::mem::take(&mut self.wasted_steps), Relaxed);
         }
@@ -244,8 +258,11 @@ pub(crate) fn find_newest<'a>(
     until: ChangeId,
 ) -> Checked<Option<IndexEntry<'a>>> {
     for run in runs {
-        if run.footer.oldest_revision <= until.revision && run.may_have(probe)? {
-            let mut cursor = RunCursor::new(run);
+        if run.footer.oldest_revision > until.revision || !run.may_have(probe)? {
+            continue;
+        }
+        for tree in run.trees_at(until).rev() {
+            let mut cursor = RunCursor::new(tree);
             cursor.seek(key, until)?;
             if cursor.entry.is_some_and(|entry| entry.key == key) {
                 return Ok(cursor.entry);

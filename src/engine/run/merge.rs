@@ -11,8 +11,9 @@ use urd_base::io_scheduler::JobPace;
 
 use super::build::RunBuilder;
 use super::cursor::RunPosition;
-use super::{IndexEntry, Run, RunCursor, RunNode, RunQueue, filter, total_bytes, total_entries};
-use crate::blocks::Salt;
+use super::{
+    Run, RunCursor, RunFormat, RunNode, RunQueue, filter, total_bytes, total_entries, trees_of,
+};
 use crate::damage::{Checked, unwrap_heap_read};
 
 /// Bytes that a job reads before it yields the CPU. Reading them takes about 300 us.
@@ -21,7 +22,7 @@ pub(crate) const STEP_BYTES: usize = 64 << 10;
 pub(crate) struct Merge {
     /// The runs to merge, the oldest first.
     pub(crate) inputs: Vec<Arc<Run>>,
-    /// Where the merge resumes in each input run.
+    /// Where the merge resumes in each tree of the inputs.
     resume_positions: Vec<RunPosition>,
     builder: RunBuilder,
     compacted_before: Revision,
@@ -34,13 +35,14 @@ impl Merge {
         inputs: Vec<Arc<Run>>,
         compacted_before: Revision,
         has_filter: bool,
-        salt: Option<Salt>,
+        format: RunFormat,
     ) -> Self {
-        let filter_bytes = if has_filter { filter::bytes_for(total_entries(&inputs)) } else { 0 };
+        let filter_bytes =
+            if has_filter { filter::bytes_for(first_tree_entries_max(&inputs, format)) } else { 0 };
         Self {
-            resume_positions: vec![RunPosition::default(); inputs.len()],
+            resume_positions: vec![RunPosition::default(); trees_of(&inputs).count()],
             inputs,
-            builder: RunBuilder::new(filter_bytes, compacted_before, salt),
+            builder: RunBuilder::new(filter_bytes, compacted_before, format),
             compacted_before,
         }
     }
@@ -48,8 +50,8 @@ impl Merge {
     /// Merges about `bytes` of input entries, and appends the new run's next bytes to `out`. True
     /// once the merge is complete.
     pub(crate) fn step(&mut self, bytes: usize, out: &mut Vec<u8>) -> Checked<bool> {
-        let inputs = self.inputs.iter().zip(&self.resume_positions);
-        let cursors = inputs.map(|(run, from)| RunCursor::for_full_scan(run, *from));
+        let inputs = trees_of(&self.inputs).zip(&self.resume_positions);
+        let cursors = inputs.map(|(tree, from)| RunCursor::for_full_scan(tree, *from));
         let mut queue = RunQueue::new(cursors.collect::<Checked<_>>()?);
         let is_complete = merge(&mut queue, self.compacted_before, bytes, &mut self.builder, out)?;
         self.resume_positions = queue.cursors.iter().map(RunCursor::resume_position).collect();
@@ -72,19 +74,28 @@ impl Merge {
         leaf: RunNode<'_>,
         compacted_before: Revision,
     ) -> Checked<Vec<u8>> {
-        let mut cursors = runs
-            .iter()
-            .map(|run| RunCursor::for_full_scan(run, RunPosition::default()))
+        let mut cursors = trees_of(runs)
+            .map(|tree| RunCursor::for_full_scan(tree, RunPosition::default()))
             .collect::<Checked<Vec<_>>>()?;
         let mut leaf_cursor = RunCursor::of_leaf(leaf.clone());
         leaf_cursor.load_entry()?;
         cursors.push(leaf_cursor);
-        let entry_count = total_entries(runs) + leaf.len() as u64;
-        let mut builder = RunBuilder::new(filter::bytes_for(entry_count), compacted_before, None);
+        let format = RunFormat::Memory;
+        let entry_count = first_tree_entries_max(runs, format) + leaf.len() as u64;
+        let mut builder = RunBuilder::new(filter::bytes_for(entry_count), compacted_before, format);
         // The capacity is only an estimate.
         let mut out = Vec::with_capacity(total_bytes(runs) as usize + 64 * leaf.len() + 256);
         merge(&mut RunQueue::new(cursors), compacted_before, usize::MAX, &mut builder, &mut out)?;
         Ok(out)
+    }
+}
+
+/// The most entries that the first tree has after a merge of `runs`.
+fn first_tree_entries_max(runs: &[Arc<Run>], format: RunFormat) -> u64 {
+    if format.has_older_tree() {
+        runs.iter().map(|run| run.footer.newest.entry_count).sum()
+    } else {
+        total_entries(runs)
     }
 }
 
@@ -127,51 +138,4 @@ fn merge(
         builder.finish(out);
     }
     Ok(queue.sorted.is_empty())
-}
-
-impl Run {
-    /// Verifies the whole run: its entries must be sorted, and encoding them again must give the
-    /// same bytes.
-    pub(crate) fn check(&self) -> Checked<()> {
-        let mut builder = RunBuilder::new(
-            self.footer.filter_bytes as usize,
-            self.footer.compacted_before,
-            self.salt,
-        );
-        let mut cursor = RunCursor::for_full_scan(self, RunPosition::default())?;
-        let mut rebuilt = Vec::new();
-        let mut compared_bytes = 0;
-        let mut previous: Option<IndexEntry<'_>> = None;
-        while let Some(entry) = cursor.entry {
-            let is_in_order =
-                previous.is_none_or(|previous| previous.compare_with(entry.key, entry.id).is_lt());
-            // A stored revision that is out of range is decoded as `Revision::MAX`, which no change
-            // has.
-            if !is_in_order || entry.id.revision == Revision::MAX {
-                return Err(self.blob.damage(cursor.leaf_offset(), "an entry is out of order"));
-            }
-            // Pass no encoded bytes, so that the builder encodes the entry anew.
-            builder.push(&entry, None, &mut rebuilt);
-            if !rebuilt.is_empty() {
-                compared_bytes = self.expect_bytes(compared_bytes, &rebuilt)?;
-                rebuilt.clear();
-            }
-            previous = Some(entry);
-            cursor.next_entry()?;
-        }
-        builder.finish(&mut rebuilt);
-        if self.expect_bytes(compared_bytes, &rebuilt)? != self.blob.len() {
-            return Err(self.blob.damage(self.nodes_end(), "the run is longer than its entries"));
-        }
-        Ok(())
-    }
-
-    /// Fails unless the run has the bytes `expected` at `offset`. Returns the offset after them.
-    fn expect_bytes(&self, offset: usize, expected: &[u8]) -> Checked<usize> {
-        let end = offset + expected.len();
-        if self.blob.read(offset..end)? != expected {
-            return Err(self.blob.damage(offset, "the nodes do not match the entries"));
-        }
-        Ok(end)
-    }
 }

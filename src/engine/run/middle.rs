@@ -1,6 +1,6 @@
-//! Estimates the number of a run's entries in a key range, and finds a key that halves them.
+//! Estimates the number of a tree's entries in a key range, and finds a key that halves them.
 
-use super::{KeyBounds, Run};
+use super::{KeyBounds, Tree};
 use crate::change::ChangeId;
 use crate::damage::Checked;
 
@@ -14,15 +14,15 @@ pub(crate) struct Middle<'a> {
     pub(crate) entries: u64,
 }
 
-impl Run {
-    /// Reads one path, down to the node in which the ends of the range part. `None` if the run has no
+impl<'a> Tree<'a> {
+    /// Reads one path, down to the node in which the ends of the range part. `None` if the tree has no
     /// entry in `bounds`.
-    pub(crate) fn middle(&self, bounds: KeyBounds<'_>) -> Checked<Option<Middle<'_>>> {
+    pub(crate) fn middle(self, bounds: KeyBounds<'_>) -> Checked<Option<Middle<'a>>> {
         let from = bounds.from.unwrap_or_default();
-        let mut offset = self.footer.root_offset as usize;
-        let mut level = self.footer.height as u32;
+        let mut offset = self.footer().root_offset as usize;
+        let mut level = self.footer().height as u32;
         loop {
-            let node = self.node(offset)?;
+            let node = self.run.node(offset)?;
             let first = node.count_up_to_key(from)?;
             let end =
                 bounds.to.map_or(Ok(node.len()), |to| node.count_before(to, ChangeId::MAX))?;

@@ -1,28 +1,36 @@
-//! A run: an immutable B-tree of index entries, followed by a Bloom filter and a footer.
+//! A run: two immutable B-trees of index entries, followed by a Bloom filter and a footer.
+//!
+//! The *newest* tree has the newest entry of each key, and the *older* tree all others, so a read
+//! of the present crosses no old versions. A file of format 4 has all entries in the first one.
 //!
 //! The nodes are full and written from left to right, each after all nodes below it. Entries are
 //! sorted by key and then newest first, so `(key, ChangeId::MAX)` sorts before all entries of
 //! `key`.
 
 mod build;
+mod check;
 mod count;
 mod cursor;
 pub(crate) mod filter;
+mod footer;
 mod merge;
 mod middle;
 mod node;
 mod prefetch;
 mod queue;
+mod tree;
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
 use urd_base::ids::Revision;
-use urd_base::numbers::{ByteReader, put_numbers};
+use urd_base::numbers::ByteReader;
 
 pub(crate) use self::count::{KeyBounds, LiveKeyCounter};
 pub(crate) use self::cursor::{RunCursor, find_newest};
 use self::filter::{FilterProbe, KeyHash};
+use self::footer::Footer;
+pub(crate) use self::footer::RunFormat;
 pub(crate) use self::merge::{Merge, STEP_BYTES};
 pub use self::node::IndexEntry;
 pub(crate) use self::node::RunNode;
@@ -30,80 +38,16 @@ pub use self::prefetch::Residence;
 pub(crate) use self::prefetch::descend;
 pub use self::queue::Direction;
 pub(crate) use self::queue::RunQueue;
+pub(crate) use self::tree::{Tree, trees_of};
 use crate::blob::{Blob, BlobFooter};
 use crate::blocks::Salt;
-use crate::change::{ChangeId, decode_revision, encode_revision};
+use crate::change::decode_revision;
 use crate::damage::{Checked, unwrap_heap_read};
 use crate::map::prefetch_lines;
 
-const FOOTER_BYTES: usize = 10 * 8;
 /// Cache lines to prefetch at the start of a node: enough for the header and the slots of a typical
 /// one, and in a file for its checksums and the rest of the last block.
 const SLOT_LINES: [usize; 2] = [6, 10];
-
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Footer {
-    pub(crate) entry_count: u64,
-    /// Creations minus deletions of keys. `FORMAT.md` calls it the weight.
-    pub(crate) live_key_delta: i64,
-    pub(crate) oldest_revision: Revision,
-    pub(crate) newest_revision: Revision,
-    /// The revision below which this run is compacted: of the earlier changes, it keeps only the
-    /// newest of each key.
-    pub(crate) compacted_before: Revision,
-    pub(crate) root_offset: u64,
-    /// The number of B-tree levels above the leaves.
-    pub(crate) height: u64,
-    /// The offset at which the last B-tree node ends.
-    nodes_end: u64,
-    filter_bytes: u64,
-    /// The number of entries that are not updates.
-    creations_and_deletions: u64,
-}
-
-impl Footer {
-    fn encode(&self, out: &mut Vec<u8>) {
-        let numbers = [
-            self.entry_count,
-            self.live_key_delta.cast_unsigned(),
-            encode_revision(self.oldest_revision),
-            encode_revision(self.newest_revision),
-            encode_revision(self.compacted_before),
-            self.root_offset,
-            self.height,
-            self.nodes_end,
-            self.filter_bytes,
-            self.creations_and_deletions,
-        ];
-        put_numbers(out, &numbers);
-    }
-
-    fn decode(mut input: ByteReader<'_>) -> Option<Self> {
-        Some(Self {
-            entry_count: input.u64()?,
-            live_key_delta: input.u64()?.cast_signed(),
-            oldest_revision: decode_revision(input.u64()?),
-            newest_revision: decode_revision(input.u64()?),
-            compacted_before: decode_revision(input.u64()?),
-            root_offset: input.u64()?,
-            height: input.u64()?,
-            nodes_end: input.u64()?,
-            filter_bytes: input.u64()?,
-            creations_and_deletions: input.u64()?,
-        })
-    }
-
-    /// Whether the footer is plausible for a run of this size.
-    fn fits(&self, bytes_before_footer: u64) -> bool {
-        self.nodes_end <= bytes_before_footer
-            && self.filter_bytes <= bytes_before_footer - self.nodes_end
-            && self.filter_bytes.is_multiple_of(filter::BLOCK_BYTES as u64)
-            // Each entry takes at least one byte, and changes the number of existing keys by at
-            // most one.
-            && self.entry_count <= self.nodes_end
-            && self.live_key_delta.unsigned_abs() <= self.entry_count
-    }
-}
 
 /// A branch node's pointer to a child, with totals for counting keys without reading the child.
 #[derive(Clone, Copy)]
@@ -163,13 +107,18 @@ pub(crate) fn total_bytes(runs: &[Arc<Run>]) -> u64 {
 }
 
 pub(crate) fn total_entries(runs: &[Arc<Run>]) -> u64 {
-    runs.iter().map(|run| run.footer.entry_count).sum()
+    runs.iter().map(|run| run.footer.entry_count()).sum()
+}
+
+fn format_of(blob: &Blob, salt: Option<Salt>) -> RunFormat {
+    if blob.file_id().is_some() { RunFormat::of_file(salt) } else { RunFormat::Memory }
 }
 
 impl Run {
     pub(crate) fn open(blob: Blob) -> Checked<Self> {
-        let BlobFooter { numbers, offset, salt } = blob.footer(FOOTER_BYTES)?;
-        match Footer::decode(numbers) {
+        let format = format_of(&blob, blob.salt()?);
+        let BlobFooter { numbers, offset, salt } = blob.footer(format.footer_bytes())?;
+        match Footer::decode(format, numbers) {
             Some(footer) if footer.fits(offset as u64) => {
                 let filter_offset = offset - footer.filter_bytes as usize;
                 Ok(Self { blob, footer, salt, filter_offset, wasted_steps: AtomicU64::new(0) })
@@ -191,7 +140,11 @@ impl Run {
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.footer.entry_count == 0
+        self.footer.entry_count() == 0
+    }
+
+    fn format(&self) -> RunFormat {
+        format_of(&self.blob, self.salt)
     }
 
     fn nodes_end(&self) -> usize {
@@ -206,23 +159,6 @@ impl Run {
     #[inline]
     fn slot_lines(&self) -> usize {
         SLOT_LINES[usize::from(self.salt.is_some())]
-    }
-
-    /// The leaf in which the entry `(key, id)` belongs. Its parent goes to `parent`.
-    #[inline]
-    fn leaf_of<'a>(
-        &'a self,
-        key: &[u8],
-        id: ChangeId,
-        parent: &mut RunNode<'a>,
-    ) -> Checked<RunNode<'a>> {
-        let mut offset = self.footer.root_offset as usize;
-        for _ in 0..self.footer.height {
-            *parent = self.node(offset)?;
-            offset = parent.child_offset(parent.child_index_for(key, id)?)?;
-            self.prefetch_slots(offset);
-        }
-        self.node(offset)
     }
 
     #[inline]
@@ -255,36 +191,5 @@ impl Run {
             Some(words) => Ok(probe.may_be_in(words)),
             None => Err(self.blob.damage(offset, "the filter checksum does not match")),
         }
-    }
-
-    /// The run's last entry before a search bound. `count_before_bound` returns how many of a
-    /// B-tree node's cells are before that bound.
-    pub(crate) fn last_entry_before(
-        &self,
-        mut count_before_bound: impl FnMut(&RunNode<'_>) -> Checked<usize>,
-    ) -> Checked<Option<IndexEntry<'_>>> {
-        self.last_entry_in_subtree(self.footer.root_offset as usize, &mut count_before_bound)
-    }
-
-    fn last_entry_in_subtree(
-        &self,
-        offset: usize,
-        count_before_bound: &mut impl FnMut(&RunNode<'_>) -> Checked<usize>,
-    ) -> Checked<Option<IndexEntry<'_>>> {
-        let node = self.node(offset)?;
-        let mut indexes_before_bound = (0..count_before_bound(&node)?).rev();
-        if !node.is_branch() {
-            return indexes_before_bound.next().map(|index| node.entry(index)).transpose();
-        }
-        // Try the children from right to left: a child's separator key may be below the search
-        // bound, but none of its entries.
-        for index in indexes_before_bound {
-            if let Some(entry) =
-                self.last_entry_in_subtree(node.child_offset(index)?, count_before_bound)?
-            {
-                return Ok(Some(entry));
-            }
-        }
-        Ok(None)
     }
 }

@@ -454,6 +454,11 @@ impl NodeBuilder {
     }
 
     #[inline]
+    pub(super) fn last_key(&self) -> Option<&[u8]> {
+        self.offsets.last().map(|offset| self.key(*offset))
+    }
+
+    #[inline]
     fn key(&self, offset: u32) -> &[u8] {
         let mut input = ByteReader { unread: &self.cells[offset as usize..] };
         // Skip the first varint, which has the payload's length and the flags. The second is the

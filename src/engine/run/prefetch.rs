@@ -25,7 +25,7 @@ pub enum Residence {
     Disk,
 }
 
-/// One key's descent from the root of a run to a leaf.
+/// One key's descent from the root of a run's newest tree to a leaf.
 pub(crate) struct Descent<'r, 'k> {
     pub(crate) key: &'k [u8],
     pub(crate) probe: FilterProbe,
@@ -128,8 +128,8 @@ pub(crate) fn descend<'r, 'k>(
         while let Some(descent) = pending.get_mut(position) {
             if run.may_have(&descent.probe)? {
                 descent.candidate_runs = &runs[..=run_index];
-                descent.node_offset = run.footer.root_offset as usize;
-                descent.levels_left = run.footer.height;
+                descent.node_offset = run.footer.newest.root_offset as usize;
+                descent.levels_left = run.footer.newest.height;
                 pending.swap_remove(position);
             } else {
                 position += 1;

@@ -1,4 +1,4 @@
-//! Reads several runs together, in the order of their next keys.
+//! Reads several trees together, in the order of their next keys.
 
 use super::{IndexEntry, RunCursor};
 use crate::change::ChangeId;
@@ -10,13 +10,13 @@ pub enum Direction {
     Descending,
 }
 
-/// The cursors of several runs, in a priority queue by their next keys.
+/// The cursors of several trees, in a priority queue by their next keys.
 pub(crate) struct RunQueue<'a> {
-    /// A cursor for each run, the oldest run first.
+    /// A cursor for each tree, the oldest tree first.
     pub(crate) cursors: Vec<RunCursor<'a>>,
     /// The next key and the position in `cursors` of each cursor that is not at its end. The last
     /// element is read next: it has the first key in the direction of reading, and among equal keys
-    /// the newest run.
+    /// the newest tree.
     pub(crate) sorted: Vec<(&'a [u8], usize)>,
 }
 

@@ -183,7 +183,7 @@ fn a_hundred_keys_with_a_long_common_prefix_make_three_levels_of_branches() {
         write(&mut engine, &mut revision, &long(number), Some(b""));
     }
     defragment(&mut engine);
-    assert_eq!(engine.keys.runs[0].footer.height, 3);
+    assert_eq!(engine.keys.runs[0].footer.newest.height, 3);
     assert_eq!(engine.count(&long(7), Some(&long(93))).unwrap(), 86);
 }
 

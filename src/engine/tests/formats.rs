@@ -106,8 +106,12 @@ fn a_bit_that_flips_in_a_mapped_file_never_changes_a_result() {
             let writer = writer.unwrap();
             // Slots, roots and filters are at the end, and leaves begin with their slots.
             let is_history = file.name.ends_with("history");
-            for flip in 0..if is_history { 3 } else { 30 } {
+            let run = snapshot.keys.runs.iter().find(|run| run.blob.file_id() == blob.file_id());
+            let older = run.map(|run| run.footer.older).filter(|tree| tree.entry_count > 0);
+            assert_eq!(older.is_some(), has_block_checksums && run.is_some());
+            for flip in 0..if is_history { 3 } else { 30 + 10 * u32::from(older.is_some()) } {
                 let offset = match flip % 3 {
+                    _ if flip >= 30 => older.unwrap().root_offset as usize + random.usize(..200),
                     0 => random.usize(..blob.len()),
                     1 => random.usize(blob.len().saturating_sub(300)..blob.len()),
                     _ => {

@@ -6,6 +6,7 @@ mod formats;
 mod job_choice;
 mod model;
 mod patches;
+mod trees;
 mod waste;
 
 use futures_lite::future::block_on;

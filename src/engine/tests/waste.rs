@@ -7,6 +7,7 @@ use urd_base::ids::Revision;
 use urd_wal::disk::memory::MemoryDisk;
 
 use super::edge_cases::{key, write};
+use super::small_engine;
 use crate::{AllowedJobs, ChangeId, Engine, JobKind};
 
 const CHECKPOINT: AllowedJobs =
@@ -52,6 +53,22 @@ fn lists_of_keys_that_change_often_come_to_read_each_key_once() {
     engine.publish();
     jobs_after_lists(&mut engine, &disk, list);
     assert_eq!(engine.keys.runs[0].wasted_steps.load(Relaxed), 0);
+}
+
+#[test]
+fn lists_of_the_past_pay_for_no_merge_that_cannot_help_them() {
+    let (mut engine, disk, mut revision) = (small_engine(), MemoryDisk::new(512), 0);
+    for number in 0..2000 {
+        write(&mut engine, &mut revision, &key(number % 100), Some(b""));
+    }
+    block_on(engine.run_all_jobs(&disk, CHECKPOINT)).unwrap();
+    let jobs = jobs_after_lists(&mut engine, &disk, |engine| {
+        // At this revision, half of the keys have their newest version already.
+        let until = ChangeId::last_of(Revision(1950));
+        assert_eq!(engine.keys_from(&[], until).unwrap().count(), 100);
+        assert_eq!(engine.keys_before(None, until).unwrap().count(), 100);
+    });
+    assert_eq!(jobs, []);
 }
 
 #[test]
