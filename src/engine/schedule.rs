@@ -289,9 +289,11 @@ impl Engine {
             // Drop the cached key look-ups. Merges may now remove a key's deletion, and a look-up
             // from before that deletion would then show the key as live.
             self.data.keys.cached_look_ups = None;
+            let compacted_from = self.data.history.compacted_before;
             for part in compaction.install(&mut self.data.history) {
                 self.plan.schedule_deletion(FileRole::History, &part.segment.blob);
             }
+            self.data.keys.charge_deletions(compacted_from..self.data.history.compacted_before);
             self.data.bound_live_key_bytes();
         }
         if matches!(kind, JobKind::Checkpoint | JobKind::Spill) {

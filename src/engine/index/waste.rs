@@ -4,6 +4,8 @@
 //! runs does not show that, because it may concern only the range that clients happen to list. So
 //! cursors charge the steps that a merge would save to the runs, and these are merged once the
 //! charges equal the cost. Merging then takes at most as much work as the reads have wasted.
+//!
+//! Compacted deletions pay in advance, so that many of them are dropped before a read meets them.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -12,13 +14,15 @@ use std::sync::atomic::Ordering::Relaxed;
 use urd_base::ids::Revision;
 
 use super::Index;
-use crate::run::Run;
+use crate::run::{Run, total_bytes, total_entries};
 use crate::sizes::EngineSizes;
 
 /// A merge in memory copies this many bytes in the time of a cursor's step.
 const MEMORY_BYTES_PER_STEP: u64 = 32;
 /// A merge of files counts as four times as costly, since it also uses the disk.
 const FILE_BYTES_PER_STEP: u64 = 8;
+/// A compacted deletion pays for merging this many entries in files.
+const ENTRIES_PER_DELETION: u64 = 32;
 
 /// What a cursor must know to charge its wasted steps.
 #[derive(Clone, Copy)]
@@ -36,6 +40,17 @@ impl Charging {
 }
 
 impl Index {
+    /// Charges the deletions of the runs that end in the newly `compacted` revisions. The oldest run
+    /// gets the charge, because only a merge that includes it is certain to drop them.
+    pub(crate) fn charge_deletions(&self, compacted: Range<Revision>) {
+        let Some(oldest) = self.runs.first() else { return };
+        let footers = self.runs.iter().map(|run| &run.footer);
+        let ended = footers.filter(|footer| compacted.contains(&footer.newest_revision));
+        let entries = ENTRIES_PER_DELETION * ended.map(|footer| footer.deletions()).sum::<u64>();
+        let entry_bytes = total_bytes(&self.runs) / total_entries(&self.runs);
+        oldest.wasted_steps.fetch_add(entries * entry_bytes / FILE_BYTES_PER_STEP, Relaxed);
+    }
+
     /// The positions of the newest runs in memory, if reads have paid for their merge.
     pub(crate) fn wasteful_runs_in_memory(&self, sizes: &EngineSizes) -> Option<Range<usize>> {
         let first = self.runs_in_files();

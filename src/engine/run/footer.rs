@@ -73,6 +73,11 @@ impl Footer {
         self.newest.entry_count + self.older.entry_count
     }
 
+    pub(crate) fn deletions(&self) -> u64 {
+        let weighted = self.newest.creations_and_deletions + self.older.creations_and_deletions;
+        weighted.saturating_add_signed(-self.live_key_delta) / 2
+    }
+
     pub(super) fn encode(&self, format: RunFormat, out: &mut Vec<u8>) {
         let Self { newest, older, .. } = self;
         if format.has_older_tree() {

@@ -92,6 +92,8 @@ fn lists_among_compacted_deletions_come_to_read_only_live_keys() {
             engine.run_all_jobs(&disk, AllowedJobs { compact_until, ..AllowedJobs::default() }),
         )
         .unwrap();
+        // The reads must pay for the merge themselves.
+        engine.keys.runs[0].wasted_steps.store(0, Relaxed);
         let end = key(10_000);
         let steps = |engine: &Engine| {
             let mut records = engine.cursor_in(&[], end.clone()).unwrap();
@@ -105,5 +107,31 @@ fn lists_among_compacted_deletions_come_to_read_only_live_keys() {
         assert_eq!(steps(&engine), 100);
         assert_eq!(crate::run::total_entries(&engine.tables.runs), 70_100);
         engine.publish().check().unwrap();
+    }
+}
+
+#[test]
+fn a_compaction_is_followed_by_a_merge_only_if_it_covers_many_deletions() {
+    for (keys, deleted, is_merged) in
+        [(100_000, 12_000, true), (400_000, 8000, false), (300, 20, false)]
+    {
+        let (mut engine, disk, mut revision) = (Engine::new(), MemoryDisk::new(512), 0);
+        (0..keys).for_each(|number| write(&mut engine, &mut revision, &key(number), Some(b"")));
+        block_on(engine.run_all_jobs(&disk, CHECKPOINT)).unwrap();
+        (0..deleted).for_each(|number| write(&mut engine, &mut revision, &key(number), None));
+        // The later compactions must not pay for the same deletions again.
+        for round in 0..4 {
+            let compact_until = Some(Revision(revision as i64));
+            let allowed = AllowedJobs { compact_until, ..AllowedJobs::default() };
+            block_on(engine.run_all_jobs(&disk, allowed)).unwrap();
+            write(&mut engine, &mut revision, b"other", Some(b""));
+            let expected: &[_] =
+                if is_merged && round == 0 { &[JobKind::Spill, JobKind::Merge] } else { &[] };
+            let mut jobs = jobs_after_lists(&mut engine, &disk, |_| {});
+            jobs.retain(|kind| *kind != JobKind::Rewrite);
+            assert_eq!(jobs, expected, "{keys} {round}");
+        }
+        let first = engine.keys_from(&[], ChangeId::MAX).unwrap().next().unwrap().0;
+        assert_eq!(first, key(if is_merged { deleted } else { 0 }));
     }
 }
