@@ -59,6 +59,16 @@ struct NodeWriter {
     /// The offset of the next node.
     offset: usize,
     salt: Option<Salt>,
+    /// The size without checksums at which a leaf at `offset` should end.
+    leaf_target_bytes: usize,
+}
+
+impl NodeWriter {
+    fn at(offset: usize, salt: Option<Salt>) -> Self {
+        let leaf_bytes = leaf_end(offset) - offset;
+        let leaf_target_bytes = leaf_bytes - salt.map_or(0, |_| checksum_bytes_for(leaf_bytes));
+        Self { offset, salt, leaf_target_bytes }
+    }
 }
 
 struct TreeBuilder {
@@ -101,16 +111,13 @@ impl TreeBuilder {
             totals.oldest_revision = totals.oldest_revision.min(entry.id.revision);
             totals.newest_revision = totals.newest_revision.max(entry.id.revision);
         }
-        let leaf_bytes = leaf_end(writer.offset) - writer.offset;
-        let leaf_target_bytes =
-            leaf_bytes - writer.salt.map_or(0, |_| checksum_bytes_for(leaf_bytes));
         // Estimate the next entry's size from the entry just added, to end the leaf before it
         // overflows its page. The rest of the page becomes padding, so the cap bounds the wasted
         // space.
         let next_entry_bytes =
             (node.bytes() - node_bytes_before + ENTRY_MARGIN_BYTES).min(PADDING_BYTES_MAX);
-        if node.bytes() + next_entry_bytes > leaf_target_bytes {
-            node.pad(leaf_target_bytes.max(node.bytes()));
+        if node.bytes() + next_entry_bytes > writer.leaf_target_bytes {
+            node.pad(writer.leaf_target_bytes.max(node.bytes()));
             self.end_node(0, writer, out);
         }
     }
@@ -147,7 +154,8 @@ impl TreeBuilder {
         let separator =
             IndexEntry { is_live: false, was_live: false, payload: &payload, ..first_entry };
         parent.node.push(&separator, None);
-        writer.offset += current.node.finish(level > 0, writer.salt, writer.offset, out);
+        let node_bytes = current.node.finish(level > 0, writer.salt, writer.offset, out);
+        *writer = NodeWriter::at(writer.offset + node_bytes, writer.salt);
         if parent.node.bytes() >= BRANCH_BYTES && parent.node.len() >= 2 {
             RarePath::FullBranch.mark_test_coverage();
             self.end_node(level + 1, writer, out);
@@ -204,7 +212,7 @@ impl RunBuilder {
         Self {
             newest: TreeBuilder::new(),
             older: TreeBuilder::new(),
-            writer: NodeWriter { offset: 0, salt: format.salt() },
+            writer: NodeWriter::at(0, format.salt()),
             filter: vec![0; filter_bytes],
             pending_hashes: Vec::new(),
             footer,
@@ -220,8 +228,10 @@ impl RunBuilder {
         footer.oldest_revision = footer.oldest_revision.min(entry.id.revision);
         footer.newest_revision = footer.newest_revision.max(entry.id.revision);
         footer.live_key_delta += entry.live_key_delta();
-        let is_older = self.format.has_older_tree() && self.newest.last_key() == Some(entry.key);
-        if !is_older && !self.filter.is_empty() {
+        if self.format.has_older_tree() && self.newest.last_key() == Some(entry.key) {
+            return self.older.push(entry, cell, &mut self.writer, out);
+        }
+        if !self.filter.is_empty() {
             if self.pending_hashes.len() == PENDING_HASHES_MAX {
                 self.add_pending_hashes();
             }
@@ -229,8 +239,7 @@ impl RunBuilder {
             prefetch_lines(&self.filter[hash.block_offset(self.filter.len())..], 1);
             self.pending_hashes.push(hash);
         }
-        let tree = if is_older { &mut self.older } else { &mut self.newest };
-        tree.push(entry, cell, &mut self.writer, out);
+        self.newest.push(entry, cell, &mut self.writer, out);
     }
 
     #[inline(never)]
@@ -243,7 +252,7 @@ impl RunBuilder {
     pub(super) fn finish(&mut self, out: &mut Vec<u8>) {
         self.footer.newest = self.newest.finish(&mut self.writer, out);
         self.footer.older = self.older.finish(&mut self.writer, out);
-        let NodeWriter { offset: nodes_end, salt } = self.writer;
+        let NodeWriter { offset: nodes_end, salt, .. } = self.writer;
         self.footer.nodes_end = nodes_end as u64;
         // Pad with zeros, so that the Bloom filter begins at a multiple of its block size.
         let filter_offset = nodes_end.next_multiple_of(filter::BLOCK_BYTES);

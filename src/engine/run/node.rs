@@ -453,12 +453,12 @@ impl NodeBuilder {
         cell.expect("invariant: the cell was encoded here")
     }
 
-    #[inline]
+    #[inline(always)]
     pub(super) fn last_key(&self) -> Option<&[u8]> {
         self.offsets.last().map(|offset| self.key(*offset))
     }
 
-    #[inline]
+    #[inline(always)]
     fn key(&self, offset: u32) -> &[u8] {
         let mut input = ByteReader { unread: &self.cells[offset as usize..] };
         // Skip the first varint, which has the payload's length and the flags. The second is the
