@@ -200,7 +200,8 @@ impl Scan {
     ) -> Checked<Option<ScanEnd>> {
         let Some(end) = self.walk_to_end(reader, budget, sink)? else { return Ok(None) };
         if let Order::Sorted(sorted) = &mut self.order
-            && sorted.drain_in_order(reader, budget, |live| sink.push(live, self.shape))?
+            && sorted
+                .drain_in_order(reader, self.shape, budget, |live| sink.push(live, self.shape))?
                 == WalkProgress::More
         {
             return Ok(None);

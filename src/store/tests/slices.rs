@@ -52,6 +52,22 @@ fn slices_of_any_size_give_the_same_range() {
 }
 
 #[test]
+fn a_sort_holds_only_the_keys_within_its_limit_and_orders_them_in_slices() {
+    const LIMIT: usize = 100;
+    let request =
+        RangeRequest { sort_order: 2, sort_target: 3, limit: LIMIT as i64, ..range("key", "\0") };
+    let mut scan = RangeScan::new(feed().view(), &request).unwrap().unwrap();
+    let mut held = Vec::new();
+    while scan.step(1, &mut BytesMut::new()).unwrap() == RangeStep::More {
+        held.push(scan.held_bytes());
+    }
+    assert_eq!(held.iter().max(), Some(&(LIMIT * ("key0000".len() + 232))));
+    assert_eq!(scan.held_bytes(), 0);
+    // Each step walks, sorts or sends one key. Only the last of a stage may begin the next one.
+    assert!(held.len() + 3 >= KEYS + 2 * LIMIT, "{}", held.len());
+}
+
+#[test]
 fn a_step_can_be_repeated_in_a_view_with_more_keys_to_skip() {
     let mut feed = feed();
     let mut scan = RangeScan::new(feed.view(), &range("key", "\0")).unwrap().unwrap();
