@@ -13,6 +13,7 @@
 //! | [`rounds`] | the verdicts of `regress` |
 //! | [`counts`] | instructions, allocations and other counts of a server |
 //! | [`floor`] | the latency and the CPU of bare members |
+//! | [`file_system`] | the name of the measured file system |
 //! | [`table`], [`page`] | output, and its place in a page of the manual |
 //! | [`micro`] | runs the micro benches in `micro/`, which measure single modules |
 
@@ -22,6 +23,7 @@ pub mod cargo;
 pub mod cluster;
 pub mod comparison;
 pub mod counts;
+pub mod file_system;
 pub mod floor;
 pub mod loads;
 pub mod micro;

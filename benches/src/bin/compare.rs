@@ -23,15 +23,15 @@ use std::io;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
-use urd_benches::cargo;
 use urd_benches::cluster::{Program, Security};
 use urd_benches::comparison::{Comparison, Trials, sample};
 use urd_benches::loads;
-use urd_benches::operations::{self, Operations, Subject};
+use urd_benches::operations::{Api, Operations, Subject};
 use urd_benches::repetition::Repetition;
 use urd_benches::table::{Table, figure};
 use urd_benches::trial::{Trial, TrialArgs};
 use urd_benches::workload::{Extent, Workload};
+use urd_benches::{cargo, file_system};
 use urd_tools::statistics::Sample;
 
 /// Runs the same load on etcd and on Urd, and prints the ratios.
@@ -79,6 +79,9 @@ struct Cli {
     /// Measure only the table of operations
     #[arg(long, conflicts_with_all = ["peer", "seconds", "burst", "members", "tls", "epoll"])]
     operations: bool,
+    /// Measure the operations of the v2 API, for which --etcd must be 3.5 or older
+    #[arg(long, requires = "operations")]
+    v2: bool,
     #[command(flatten)]
     flags: TrialArgs,
     #[arg(long, default_value = "markdown")]
@@ -159,12 +162,16 @@ fn compare(cli: &Cli) -> io::Result<()> {
     let all: Vec<Workload> = cli.members.iter().flat_map(|it| offered(cli, *it)).collect();
     let part = cli.flags.name_part();
     let is_plain = cli.peer.is_empty() && !(cli.burst || cli.tls || cli.epoll);
-    let has_operations = is_plain && cli.members.contains(&1) && operations::has_any(part);
+    let api = if cli.v2 { Api::V2 } else { Api::V3 };
+    let has_operations = is_plain && cli.members.contains(&1) && api.has_any(part);
     let chosen = match cli.flags.choose(if cli.operations { &[] } else { &all }) {
         Err(_) if has_operations => Vec::new(),
         chosen => chosen?,
     };
     let subjects = has_operations.then(|| subjects(cli, &programs)).transpose()?;
+    if cli.output == Output::Markdown {
+        println!("The data are on {}.", file_system::of(&root)?);
+    }
     for &members in &cli.members {
         let mut workloads = offered(cli, members);
         workloads.retain(|workload| chosen.contains(workload));
@@ -189,7 +196,7 @@ fn compare(cli: &Cli) -> io::Result<()> {
     let repetition = Repetition { rounds: cli.rounds, root: &root };
     let divisor = if cli.flags.quick { 100 } else { 1 };
     let costs =
-        Operations { subjects, benchmark: &generator.0, repetition, divisor }.measure(part)?;
+        Operations { subjects, benchmark: &generator.0, repetition, divisor }.measure(api, part)?;
     match cli.output {
         Output::Json => println!("{}", serde_json::to_string_pretty(&costs.rows())?),
         Output::Markdown => {

@@ -7,8 +7,8 @@ use urd_proto::etcdserverpb::{
     DeleteRangeRequest, DeleteRangeResponse, HashKvRequest, HashKvResponse,
 };
 
-use super::past;
 use super::session::Session;
+use super::{past, v2};
 
 pub(super) struct Group {
     pub(super) rows: &'static [&'static str],
@@ -105,6 +105,27 @@ pub(super) static GROUPS: [Group; 11] = [
             "untidy past: the same keys by their lease, us per list",
         ],
         measure: |it| past::deletions(it, it.scaled(20_000)),
+    },
+];
+
+pub(super) static V2_GROUPS: [Group; 3] = [
+    Group {
+        rows: &[
+            "1,000 directories with **10** keys each, us per list",
+            "deletion of that tree, ms",
+        ],
+        measure: |it| v2::tree(it, it.fixed(1000), it.scaled(10)),
+    },
+    Group {
+        rows: &["**5,000** keys expire at once, us per key"],
+        measure: |it| v2::expiry(it, it.scaled(5000)),
+    },
+    Group {
+        rows: &[
+            "**500** documents of 20 KB, us per set",
+            "**500** documents of 20 KB, KB written per set",
+        ],
+        measure: |it| v2::documents(it, it.scaled(500), 20_000),
     },
 ];
 

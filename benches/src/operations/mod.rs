@@ -6,6 +6,7 @@ mod groups;
 mod past;
 mod session;
 mod subject;
+mod v2;
 
 use std::io;
 use std::path::Path;
@@ -13,7 +14,7 @@ use std::path::Path;
 use serde::Serialize;
 use urd_tools::statistics::Sample;
 
-use self::groups::{GROUPS, Group};
+use self::groups::{GROUPS, Group, V2_GROUPS};
 use self::session::Session;
 pub use self::subject::Subject;
 use crate::repetition::{Measured, Repetition};
@@ -22,9 +23,25 @@ use crate::table::Table;
 const SCALES: [u64; 2] = [1, 10];
 pub const RATIO_HEADINGS: [&str; 2] = ["Urd / etcd", "Urd / etcd, 10 times"];
 
-/// Whether the name of any operation contains `part`.
-pub fn has_any(part: &str) -> bool {
-    GROUPS.iter().any(|group| group.has(part))
+/// Each has its own table, because etcd has had no v2 API since 3.6.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Api {
+    V3,
+    V2,
+}
+
+impl Api {
+    fn groups(self) -> &'static [Group] {
+        match self {
+            Self::V3 => &GROUPS,
+            Self::V2 => &V2_GROUPS,
+        }
+    }
+
+    /// Whether the name of any operation contains `part`.
+    pub fn has_any(self, part: &str) -> bool {
+        self.groups().iter().any(|group| group.has(part))
+    }
 }
 
 pub struct Operations<'a> {
@@ -53,9 +70,12 @@ pub struct CostRow {
 
 impl Operations<'_> {
     /// Measures the operations whose names contain `part`, and those that share their server.
-    pub fn measure(&self, part: &str) -> io::Result<Costs> {
+    pub fn measure(mut self, api: Api, part: &str) -> io::Result<Costs> {
+        for subject in &mut self.subjects {
+            subject.program.flags.extend((api == Api::V2).then(|| "--enable-v2=true".into()));
+        }
         let mut groups = Vec::new();
-        for group in GROUPS.iter().filter(|group| group.has(part)) {
+        for group in api.groups().iter().filter(|group| group.has(part)) {
             let [usual, large] = SCALES;
             groups.push((
                 group,

@@ -20,7 +20,7 @@ use crate::cargo;
 use crate::cluster::{Cluster, Security};
 use crate::trial::{QUOTA, generate, server_flags};
 
-const STEP_TIMEOUT: Duration = Duration::from_secs(1200);
+pub(super) const STEP_TIMEOUT: Duration = Duration::from_secs(1200);
 /// A server has finished its background work once it uses less than a twentieth of this interval.
 const QUIET_INTERVAL: Duration = Duration::from_millis(250);
 const CLUSTER_VERSION_WAIT: Duration = Duration::from_secs(6);
@@ -49,6 +49,10 @@ impl<'a> Session<'a> {
             session.fixed(2000)
         ))?;
         Ok(session)
+    }
+
+    pub(super) fn endpoint(&self) -> String {
+        self.server.endpoints().swap_remove(0)
     }
 
     /// A size that grows with the scale.

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use urd_client::connect::Connector;
-use urd_client::http1::{HttpAgent, HttpCause, HttpLimits, Route};
-pub use urd_client::http1::{HttpAnswer, HttpClientError, HttpRequest, Timeouts};
+pub use urd_client::http1::{HttpAgent, HttpAnswer, HttpClientError, HttpRequest, Timeouts};
+use urd_client::http1::{HttpCause, HttpLimits, Route};
 
 use crate::target::EndpointTarget;
 use crate::tls::{ClientTls, first_cause};
@@ -43,22 +43,31 @@ pub fn send(
 ) -> Result<HttpAnswer, HttpClientError> {
     request.headers.push(("User-Agent", "urd-tools".to_owned()));
     request.headers.push(("Connection", "close".to_owned()));
-    let start_agent = || {
+    agent(endpoint, tls, timeouts).and_then(|agent| agent.send(request)).map_err(
+        |error| match error {
+            HttpClientError::NotSent(cause) => {
+                HttpClientError::NotSent(io::Error::other(first_cause(&cause)))
+            }
+            HttpClientError::Broken(cause) => {
+                HttpClientError::Broken(io::Error::other(first_cause(&cause)))
+            }
+        },
+    )
+}
+
+/// A client that keeps its connection between requests.
+pub fn agent(
+    endpoint: &str,
+    tls: &ClientTls,
+    timeouts: Timeouts,
+) -> Result<HttpAgent, HttpClientError> {
+    let start = || {
         let target: EndpointTarget = endpoint.parse()?;
         let encryption = tls.encryption(&target, &target)?;
         let connector = Connector::new(target.server, encryption);
         Ok::<_, HttpCause>(HttpAgent::start(Route::direct(connector), timeouts, HttpLimits::NONE)?)
     };
-    let agent = start_agent()
-        .map_err(|error| HttpClientError::NotSent(io::Error::other(error.to_string())));
-    agent.and_then(|agent| agent.send(request)).map_err(|error| match error {
-        HttpClientError::NotSent(cause) => {
-            HttpClientError::NotSent(io::Error::other(first_cause(&cause)))
-        }
-        HttpClientError::Broken(cause) => {
-            HttpClientError::Broken(io::Error::other(first_cause(&cause)))
-        }
-    })
+    start().map_err(|error| HttpClientError::NotSent(io::Error::other(error.to_string())))
 }
 
 /// Percent-encodes the path of a URL. Slashes are kept.

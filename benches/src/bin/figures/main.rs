@@ -19,7 +19,7 @@ use std::{env, fs, io};
 use clap::Parser;
 use clap::builder::PossibleValuesParser;
 use urd_benches::cluster::Program;
-use urd_benches::{cargo, page};
+use urd_benches::{cargo, file_system, page};
 
 use self::setup::FiguresSetup;
 
@@ -33,6 +33,9 @@ struct Cli {
     /// The etcd to compare with: a path, or a name on the search path
     #[arg(long, default_value = "etcd")]
     etcd: PathBuf,
+    /// An etcd that still has the v2 API
+    #[arg(long, default_value = "etcd")]
+    etcd_with_v2: PathBuf,
     /// The Go program of benches/clientv3, built. Without it, two faults are left out
     #[arg(long)]
     clientv3: Option<PathBuf>,
@@ -63,7 +66,7 @@ const PAGE: &str = "docs/reference/performance.md";
 const CURVE: &str = "curve";
 
 /// The tables of the page, by the names in their markers.
-const TABLES: [(&str, Measure); 17] = [
+const TABLES: [(&str, Measure); 18] = [
     ("machine", FiguresSetup::describe),
     ("first-command", requests::first_command),
     ("one-member", requests::one_member),
@@ -71,6 +74,7 @@ const TABLES: [(&str, Measure); 17] = [
     ("tls", requests::tls),
     ("gateway", requests::gateway),
     ("operations", operations::costs),
+    ("v2-operations", operations::v2_costs),
     ("lasting", operations::lasting),
     ("memory", operations::beyond_memory),
     ("faults", operations::faults),
@@ -145,9 +149,14 @@ fn run(cli: &Cli) -> io::Result<()> {
 fn setup(cli: &Cli) -> io::Result<FiguresSetup> {
     let root = cli.data_root.clone().unwrap_or_else(|| cargo::target_directory().join("figures"));
     fs::create_dir_all(&root)?;
+    if file_system::of(&root)? == file_system::WITHOUT_JOURNAL {
+        let advice = "choose another with --data-root, or run `benches/journaled figures`";
+        return Err(io::Error::other(format!("the file system has no journal: {advice}")));
+    }
     let built = env::current_exe()?.with_file_name("");
     Ok(FiguresSetup {
         etcd: cargo::etcd(&cli.etcd)?,
+        etcd_with_v2: cli.etcd_with_v2.clone(),
         urd: Program::new("Urd", built.join("urd")),
         clientv3: cli.clientv3.clone(),
         root,

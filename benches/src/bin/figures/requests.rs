@@ -73,13 +73,19 @@ pub fn first_command(setup: &FiguresSetup) -> io::Result<String> {
             "p99, ms",
             "p99 with the data in memory, ms",
             "CPU per put, us",
+            "p50 at 200 puts per second, ms",
         ],
         |program| {
-            let (report, cpu) = setup.load_with_cpu(&setup.start(program, 3)?, line)?;
+            let cluster = setup.start(program, 3)?;
+            let (report, cpu) = setup.load_with_cpu(&cluster, line)?;
+            let light = setup.load(&cluster, &line.replace("10000", "1000 --rate=200"))?;
+            let light_p50 = Point::of(&light).latencies_ms[0];
+            drop(cluster);
             let [p50, p99, _] = Point::of(&report).latencies_ms;
             let in_memory = setup.load(&setup.start_in(&setup.memory_root, program, 3)?, line)?;
             let p99_in_memory = Point::of(&in_memory).latencies_ms[1];
-            Ok([report.requests_per_second, p50, p99, p99_in_memory, cpu / report.requests as f64])
+            let cpu = cpu / report.requests as f64;
+            Ok([report.requests_per_second, p50, p99, p99_in_memory, cpu, light_p50])
         },
     )
 }

@@ -5,11 +5,11 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 use std::{fs, io, thread};
 
-use urd_benches::cargo;
 use urd_benches::cluster::{Cluster, Program, Security};
 use urd_benches::repetition::Repetition;
 use urd_benches::table::Table;
 use urd_benches::trial::{QUOTA, generate, server_flags};
+use urd_benches::{cargo, file_system};
 use urd_tools::report::{BenchmarkReport, RequestKindReport};
 
 const LOAD_TIMEOUT: Duration = Duration::from_secs(1200);
@@ -17,6 +17,7 @@ pub const MEGABYTE: f64 = 1e6;
 
 pub struct FiguresSetup {
     pub etcd: Program,
+    pub etcd_with_v2: PathBuf,
     pub urd: Program,
     pub clientv3: Option<PathBuf>,
     /// The directory for data.
@@ -120,13 +121,14 @@ impl FiguresSetup {
         let system = rustix::system::sysinfo();
         let memory = system.totalram as f64 * f64::from(system.mem_unit) / f64::from(1 << 30);
         let kernel = rustix::system::uname().release().to_string_lossy().into_owned();
-        let mut table = Table::new(["commit", "CPU", "cores", "memory", "Linux"]);
+        let mut table = Table::new(["commit", "CPU", "cores", "memory", "Linux", "file system"]);
         table.row([
             output(&mut git)?.trim().into(),
             model.map_or("unknown", |(_, name)| name.trim()).into(),
             thread::available_parallelism()?.to_string(),
             format!("{memory:.0} GiB"),
             kernel.split('-').next().unwrap_or_default().into(),
+            file_system::of(&self.root)?,
         ]);
         Ok(table.to_string())
     }
