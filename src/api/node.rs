@@ -342,7 +342,9 @@ pub fn read_then<N: Tasks, T: Send + 'static>(
     if !node.reads_may_block() {
         return then(node, read());
     }
-    node.spawn_with(|node| async move { then(&node, node.run_store_read(read).await) });
+    node.spawn_with(|node| async move {
+        then(&node, node.state().turns.short_read(node.run_store_read(read)).await);
+    });
 }
 
 /// Polls the future in `pending`, if any, and removes it once it is ready. True if no future is

@@ -144,13 +144,25 @@ async fn list<N: Tasks>(
     let mut listing = v2_fail_if_damaged(&**node, listing)??;
     let key_bytes_max = grant.account().pool().grant_bytes_max(Kind::Work) / 2;
     // One key is served even if it exceeds what a call can get.
-    let mut lacks = |bytes: usize, is_one_key| {
+    let is_one_key = listing.is_key();
+    let mut lacks = |bytes: usize| {
         let bytes = if is_one_key { bytes.min(key_bytes_max) } else { bytes };
         let fits = bytes <= grant.bytes().max(UNGRANTED_BYTES_MAX) || grant.try_resize(bytes);
         (!fits).then_some(Listed::Needs(bytes))
     };
     // The parameter `sorted` needs no work: a listing's nodes are always sorted.
+    let (mut event, mut is_first_step) = (listing.take_if_complete(), true);
     let event = loop {
+        if let Some(needs) = lacks(listing.held_bytes()) {
+            return Ok(needs);
+        }
+        if let Some(event) = event {
+            break event;
+        }
+        let turns = &node.state().turns;
+        if !std::mem::take(&mut is_first_step) || turns.is_busy() {
+            turns.wait_for_turn(share).await;
+        }
         let step_result;
         (listing, step_result) = node
             .run_store_step(with_owned_state(listing, |listing| listing.step(V2_NODES_PER_SLICE)))
@@ -158,17 +170,9 @@ async fn list<N: Tasks>(
         if listing.bytes() > limits::RESPONSE_BYTES_MAX {
             return Err(too_large_error());
         }
-        let event = v2_fail_if_damaged(&**node, step_result)?;
-        let is_one_key = event.as_ref().is_some_and(|event| !event.node.dir);
-        if let Some(needs) = lacks(listing.held_bytes(), is_one_key) {
-            return Ok(needs);
-        }
-        match event {
-            Some(event) => break event,
-            None => node.state().turns.wait_for_turn(share).await,
-        }
+        event = v2_fail_if_damaged(&**node, step_result)?;
     };
-    let (index, is_one_key) = (event.index, !event.node.dir);
+    let index = event.index;
     let json = if listing.bytes() <= JSON_ON_SHARD_BYTES_MAX {
         json::event(&event)
     } else {
@@ -176,13 +180,13 @@ async fn list<N: Tasks>(
         let measure = with_owned_state(event, |event| json::escape_bytes(&event.node));
         let (event, escape_bytes) = node.compute(measure).await;
         let needed = listing.held_bytes() + escape_bytes;
-        if let Some(needs) = lacks(needed, is_one_key) {
+        if let Some(needs) = lacks(needed) {
             return Ok(needs);
         }
         let json_bytes_max = needed - listing.bytes();
         node.compute(move || json::event_with_capacity(&event, json_bytes_max)).await
     };
-    Ok(lacks(json.len(), is_one_key).unwrap_or_else(|| Listed::Json(json.into(), index)))
+    Ok(lacks(json.len()).unwrap_or_else(|| Listed::Json(json.into(), index)))
 }
 
 /// Answers `wait=true`: the headers are sent at once, and the body follows with the events.

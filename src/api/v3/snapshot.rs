@@ -82,11 +82,12 @@ pub(super) fn snapshot<N: MaintenanceAccess + LeaderAccess>(
 
 /// Waits for the memory of a download. If there is no room for the grant that it shares with other
 /// responses, it waits for one of its own.
-async fn pin_newest_view(node: &impl Tasks, account: &Account) -> HeldView {
-    // A download lasts as long as its client likes, so it must leave room for other calls.
-    let work_bytes_max = account.pool().grant_bytes_max(Kind::Work);
-    let room_bytes = (DOWNLOAD_BYTES + work_bytes_max / 2).min(work_bytes_max / 8 * 7);
-    drop(account.take(Kind::Work, room_bytes).await);
+async fn pin_newest_view(node: &impl MaintenanceAccess, account: &Account) -> HeldView {
+    // A download lasts as long as its client likes, so a further one must leave room for other calls.
+    if node.upkeep().operations().running().iter().any(|(kind, _)| *kind == OperationKind::Backup) {
+        let room_bytes = account.pool().grant_bytes_max(Kind::Work) / 16 * 15;
+        drop(account.take(Kind::Work, room_bytes).await);
+    }
     let mut shared = HeldView::new(node, account);
     if shared.try_share_pin(node, DOWNLOAD_BYTES) {
         return shared;

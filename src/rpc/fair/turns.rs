@@ -5,7 +5,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
-use tokio::sync::oneshot;
+use tokio::sync::{Semaphore, oneshot};
 use urd_base::signal::Signal;
 
 use super::rounds::{Rounds, Share};
@@ -17,6 +17,8 @@ const CONTENDED_TURN_BYTES: usize = 128 * 1024;
 /// No turn begins while other threads have this many steps to finish. Each holds a part that no grant
 /// covers, and that its connection has not counted yet.
 const STEPS_MAX: usize = 4;
+/// The same for short reads. It exceeds the number of their threads, which so never run dry.
+const SHORT_READS_MAX: usize = 16;
 
 /// Bytes that a task may still send in its turn.
 #[derive(Debug, Default)]
@@ -33,6 +35,15 @@ pub struct Turns {
     /// For each queued read, the channel that grants its turn.
     waiting_reads: RefCell<Rounds<oneshot::Sender<()>>>,
     steps: Rc<Steps>,
+    short_reads: ShortReads,
+}
+
+struct ShortReads(Semaphore);
+
+impl Default for ShortReads {
+    fn default() -> Self {
+        Self(Semaphore::new(SHORT_READS_MAX))
+    }
 }
 
 #[derive(Default)]
@@ -77,7 +88,15 @@ impl Turns {
         }
     }
 
-    fn is_busy(&self) -> bool {
+    /// Runs a read that needs no turn, but keeps other threads from producing results faster than the
+    /// shard takes them. The caller must keep polling, since others wait for it.
+    pub async fn short_read<F: Future>(&self, read: F) -> F::Output {
+        let _permit = self.short_reads.0.acquire().await;
+        read.await
+    }
+
+    /// Whether even the first step of a read must wait for a turn.
+    pub fn is_busy(&self) -> bool {
         self.steps.under_way.get() >= STEPS_MAX
     }
 

@@ -53,6 +53,8 @@ pub(super) fn first_expiring(
 
 /// Estimated memory of a node in a listing and in its JSON, without its key and value.
 const NODE_BYTES: usize = 256;
+/// A key with a longer value is read in a step, so that the caller can get its memory first.
+const READ_AT_ONCE_BYTES_MAX: usize = 2048;
 
 /// Reads a v2 node in steps, with its contents if it is a directory.
 #[derive(Debug)]
@@ -66,6 +68,9 @@ pub struct V2Listing {
     /// Stack of the nodes whose contents are still being read, the requested node first, each with
     /// its table key.
     open_nodes: Vec<(Vec<u8>, EventNode)>,
+    /// The requested key, until its long value is read.
+    unread_key: Option<V2Path>,
+    is_key: bool,
     read_bytes: usize,
     read_nodes: usize,
 }
@@ -89,9 +94,12 @@ impl V2Listing {
         // The contents of a directory follow it as one range of table keys. A file has none, so its
         // range is empty.
         let next_key = if record.dir { keys::contents_prefix(&key) } else { end_key.clone() };
-        let node = record.to_node(view.snapshot(), path.as_str(), now)?;
-        let read_bytes = node.value.as_ref().map_or(0, |value| value.len());
-        let open_nodes = vec![(key, node)];
+        let read_bytes = record.value.bytes();
+        let unread_key = (read_bytes > READ_AT_ONCE_BYTES_MAX).then(|| path.clone());
+        let open_nodes = match unread_key {
+            Some(_) => Vec::new(),
+            None => vec![(key, record.to_node(view.snapshot(), path.as_str(), now)?)],
+        };
         Ok(Ok(Self {
             view,
             recursive,
@@ -99,12 +107,18 @@ impl V2Listing {
             next_key,
             end_key,
             open_nodes,
+            unread_key,
+            is_key: !record.dir,
             read_bytes,
             read_nodes: 0,
         }))
     }
 
-    /// Size of the keys and values read so far.
+    pub fn is_key(&self) -> bool {
+        self.is_key
+    }
+
+    /// Size of the keys and values read so far. The value of a single key counts from the start.
     pub fn bytes(&self) -> usize {
         self.read_bytes
     }
@@ -118,8 +132,15 @@ impl V2Listing {
     /// Reads up to `nodes_max` further v2 nodes, or fewer if their values are long. `None` until
     /// the listing is complete. The listing is returned once: later calls give `None` again.
     pub fn step(&mut self, nodes_max: usize) -> Checked<Option<V2Event>> {
-        let Self { view, recursive, now, next_key, end_key, open_nodes, read_bytes, read_nodes } =
-            self;
+        let Self { view, recursive, now, next_key, end_key, open_nodes, .. } = self;
+        let (read_bytes, read_nodes) = (&mut self.read_bytes, &mut self.read_nodes);
+        if let Some(path) = self.unread_key.take() {
+            let key = keys::node(path.as_str());
+            let record = view.snapshot().get(&key)?.expect("invariant: the view has this key");
+            let record = NodeRecord::decode_or_panic(record);
+            open_nodes.push((key, record.to_node(view.snapshot(), path.as_str(), *now)?));
+            return Ok(self.take_if_complete());
+        }
         let mut cursor = view.snapshot().cursor_in(next_key, end_key.clone())?;
         let mut visited_nodes = 0;
         let bytes_max = *read_bytes + RANGE_SLICE_BYTES;
@@ -152,13 +173,14 @@ impl V2Listing {
         // `end_key` lies in no directory, so this adds all open nodes to their parents. Only the
         // requested node stays.
         close_directories(open_nodes, end_key);
-        let Some((_, node)) = open_nodes.pop() else { return Ok(None) };
-        Ok(Some(V2Event {
-            action: EventAction::Get,
-            node,
-            prev_node: None,
-            index: view.v2_index(),
-        }))
+        Ok(self.take_if_complete())
+    }
+
+    /// Reads nothing. A key with a short value is complete without a step.
+    pub fn take_if_complete(&mut self) -> Option<V2Event> {
+        let (_, node) = self.open_nodes.pop_if(|_| self.next_key == self.end_key)?;
+        let index = self.view.v2_index();
+        Some(V2Event { action: EventAction::Get, node, prev_node: None, index })
     }
 }
 

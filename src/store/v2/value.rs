@@ -65,6 +65,13 @@ impl NodeValue {
         }
     }
 
+    pub(super) fn bytes(&self) -> usize {
+        match self {
+            Self::Inline(value) => value.len(),
+            Self::Apart(value) => value.bytes as usize,
+        }
+    }
+
     /// The length of the value if it is apart, or else 0.
     pub(super) fn bytes_apart(&self) -> usize {
         self.reference().map_or(0, |value| value.bytes as usize)
