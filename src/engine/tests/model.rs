@@ -316,6 +316,8 @@ fn run(seed: u64, sizes: &[EngineSizes]) {
 
 /// Defragments `engine`, and checks that no garbage is left on the disk.
 fn check_defragmentation(engine: &mut Engine, model: &Model, disk: &MemoryDisk) {
+    // Conversions would follow the defragmentation, and leave obsolete files of their own.
+    engine.plan.tried_conversions.extend(engine.data.file_ids().map(|file| file.number));
     engine.set_defragmenting(true);
     let wanted = AllowedJobs { checkpoint: false, compact_until: model.compacted, merges: true };
     block_on(engine.run_all_jobs(disk, wanted)).unwrap();
