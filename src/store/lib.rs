@@ -122,7 +122,7 @@ pub use fault::StoreFault;
 pub use hash::{CompactionHash, HashKv, HashScan, StoreHash};
 pub use large::{LargeMessage, LargeRead};
 pub use meta::Stamp;
-pub use outcome::{CommandOutcome, CommandResponse};
+pub use outcome::{CommandOutcome, CommandResponse, DraftKeyValues};
 pub use prefetch::{LookUp, look_up_puts, prefetch, prefetch_leases, request_leaves};
 pub use range_scan::{RangeNext, RangeScan, RangeStart, RangeStep, RangeTail};
 pub use record::{KeyRecord, VersionRecord};

@@ -80,41 +80,49 @@ impl ResponseDraft {
     /// Fills in the response's key-values from `view`. Returns `Err(self)` if that costs more than
     /// copying about `work` bytes.
     pub fn complete(self, view: &View, work: usize) -> Checked<Result<CommandResponse, Self>> {
-        self.complete_within(view, work, usize::MAX)
+        Ok(match self.read(view, work)? {
+            Some(key_values) => Ok(self.fill(key_values)),
+            None => Err(self),
+        })
     }
 
-    /// Like [`ResponseDraft::complete`], whose last value may exceed `work`, but also returns
-    /// `Err(self)` if the values have more than `value_bytes_max` bytes.
-    pub fn complete_within(
-        mut self,
-        view: &View,
-        mut work: usize,
-        mut value_bytes_max: usize,
-    ) -> Checked<Result<CommandResponse, Self>> {
+    /// `None` if reading costs more than copying about `work` bytes. The last value may exceed that.
+    pub fn read(&self, view: &View, mut work: usize) -> Checked<Option<DraftKeyValues>> {
         let mut read_results = Vec::new();
         for read in &self.reads {
             if work == 0 {
-                return Ok(Err(self));
+                return Ok(None);
             }
             let mut kvs: Vec<KeyValue> = Vec::new();
             let Some(end) = read.begin_scan(view)?.step(view.snapshot(), &mut work, &mut kvs)?
             else {
-                return Ok(Err(self));
+                return Ok(None);
             };
-            let value_bytes = kvs.iter().map(|kv| kv.value.len()).sum();
-            let Some(bytes_left) = value_bytes_max.checked_sub(value_bytes) else {
-                return Ok(Err(self));
-            };
-            value_bytes_max = bytes_left;
             spend(&mut work, work::OPERATION_COST);
             read_results.push(ReadResult { operation_index: read.operation_index, kvs, end });
         }
-        fill_in(&mut self.response, read_results);
-        Ok(Ok(final_response(self.response)))
+        Ok(Some(DraftKeyValues(read_results)))
+    }
+
+    /// `key_values` must be from this draft's [`read`](Self::read).
+    pub fn fill(mut self, key_values: DraftKeyValues) -> CommandResponse {
+        fill_in(&mut self.response, key_values.0);
+        final_response(self.response)
+    }
+}
+
+/// What a draft lacks.
+#[derive(Debug)]
+pub struct DraftKeyValues(Vec<ReadResult>);
+
+impl DraftKeyValues {
+    pub fn value_bytes(&self) -> usize {
+        self.0.iter().flat_map(|read| &read.kvs).map(|kv| kv.value.len()).sum()
     }
 }
 
 /// The key-values for the response of one range, put or deletion.
+#[derive(Debug)]
 struct ReadResult {
     operation_index: usize,
     kvs: Vec<KeyValue>,

@@ -137,14 +137,18 @@ fn answer_draft<N: Tasks>(
     // If the client lags in reading responses, fetch no key-values from the store yet, so that they
     // do not wait in memory.
     // The same goes for more than the connection has room for.
-    let value_bytes_max = reply.room().max(SMALL_RESPONSE_BYTES);
-    let budget_bytes = if reply.congested() { 0 } else { value_bytes_max.min(RANGE_SLICE_BYTES) };
-    let complete = move || (draft.complete_within(&view, budget_bytes, value_bytes_max), view);
-    read_then(node, complete, move |node, (response, view)| {
-        let Ok(response) = fail_if_damaged(&**node, response) else { return reply.fail(DAMAGED) };
+    let room = reply.room().clamp(SMALL_RESPONSE_BYTES, RANGE_SLICE_BYTES);
+    let budget_bytes = if reply.congested() { 0 } else { room };
+    let read = move || (draft.read(&view, budget_bytes), draft, view);
+    read_then(node, read, move |node, (key_values, draft, view)| {
+        let Ok(key_values) = fail_if_damaged(&**node, key_values) else {
+            return reply.fail(DAMAGED);
+        };
         let published = node.published();
-        match response {
-            Ok(response) => {
+        // Other responses may have taken the room during the read.
+        match key_values.filter(|it| reply.takes_whole(it.value_bytes())) {
+            Some(key_values) => {
+                let response = draft.fill(key_values);
                 let answer = || answers::answer(&**node, &published, reply, Ok(response));
                 match origin {
                     ResponseOrigin::Read => node.state().slow_calls.answer(answer, details),
@@ -153,7 +157,7 @@ fn answer_draft<N: Tasks>(
                 }
             }
             // The key-values are too many to be read at once, so the response becomes a large read.
-            Err(draft) => {
+            None => {
                 if origin == ResponseOrigin::Write {
                     // Report to the call's observers, such as the audit log, that the write was
                     // applied: its response may still fail.
