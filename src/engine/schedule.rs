@@ -294,6 +294,8 @@ impl Engine {
                 self.plan.schedule_deletion(FileRole::History, &part.segment.blob);
             }
             self.data.keys.charge_deletions(compacted_from..self.data.history.compacted_before);
+            // Deleted keys leave tombstones in the table of their leases too, all at revision 0.
+            self.data.tables.charge_deletions(Revision(0)..Revision(1));
             self.data.bound_live_key_bytes();
         }
         if matches!(kind, JobKind::Checkpoint | JobKind::Spill) {

@@ -135,3 +135,19 @@ fn a_compaction_is_followed_by_a_merge_only_if_it_covers_many_deletions() {
         assert_eq!(first, key(if is_merged { deleted } else { 0 }));
     }
 }
+
+#[test]
+fn a_compaction_is_followed_by_a_merge_of_tables_with_many_removals() {
+    let (mut engine, disk, mut revision) = (Engine::new(), MemoryDisk::new(512), 0);
+    (0..40_000).for_each(|number| engine.insert(&key(number), b"").unwrap());
+    block_on(engine.run_all_jobs(&disk, CHECKPOINT)).unwrap();
+    (0..15_000).for_each(|number| assert!(engine.remove(&key(number)).unwrap()));
+    for expected in [&[JobKind::Spill, JobKind::Merge][..], &[]] {
+        write(&mut engine, &mut revision, b"other", Some(b""));
+        let compact_until = Some(Revision(revision as i64));
+        let allowed = AllowedJobs { compact_until, ..AllowedJobs::default() };
+        block_on(engine.run_all_jobs(&disk, allowed)).unwrap();
+        assert_eq!(jobs_after_lists(&mut engine, &disk, |_| {}), expected);
+        assert_eq!(crate::run::total_entries(&engine.tables.runs), 25_000);
+    }
+}
