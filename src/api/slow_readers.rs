@@ -27,6 +27,8 @@ pub struct SlowReaders {
     pub(crate) spill_space: Option<Arc<dyn SpillSpace>>,
     /// Responses make room one at a time, because the first may free enough.
     pub(crate) making_room: Mutex<()>,
+    /// Hashes run one at a time, because each keeps a view and a state that grows with the store.
+    pub(crate) hashing: Mutex<()>,
     /// The newest checkpoint whose view any response has taken.
     pub(crate) checkpoint: Cell<u64>,
     pub(crate) checkpoint_changed: Notify,

@@ -20,9 +20,9 @@ const VERSION_TAG: u8 = 4 << 3;
 const VALUE_TAG: u8 = 5 << 3 | 2;
 const LEASE_TAG: u8 = 6 << 3;
 
-/// Values longer than this are copied piece by piece into a [response that is encoded in
+/// Keys and values longer than this are copied piece by piece into a [response that is encoded in
 /// parts](super::large).
-const LONG_VALUE_BYTES: usize = 16 * 1024;
+const LONG_BYTES: usize = 16 * 1024;
 
 /// A response header with the store's revision. The API layer fills in the other fields.
 pub(super) fn header(revision: Revision) -> Option<ResponseHeader> {
@@ -107,11 +107,10 @@ impl<'a, V: ValueLength> KeyValueFields<'a, V> {
     }
 
     /// Writes the `tag` and the length that precede this `KeyValue` in a response. Also reserves
-    /// space for the `KeyValue`, unless its value is [long](LONG_VALUE_BYTES): such a value may be
-    /// copied in parts.
+    /// space for the `KeyValue`, unless it is [long](LONG_BYTES), and so may be copied in parts.
     pub(super) fn encode_tag_and_length(&self, tag: u8, out: &mut BytesMut) {
         let bytes = self.encoded_len();
-        if !self.has_long_value() {
+        if !self.is_long() {
             out.reserve(delimited_field_bytes(bytes));
         }
         encode_tagged(tag, bytes as u64, out);
@@ -121,6 +120,17 @@ impl<'a, V: ValueLength> KeyValueFields<'a, V> {
     /// and length.
     pub(super) fn encode_before_value(&self, out: &mut impl BufMut) {
         encode_key(self.live.key, out);
+        self.encode_between_key_and_value(out);
+    }
+
+    /// Encodes the key's tag and length.
+    pub(super) fn encode_before_key(&self, out: &mut impl BufMut) {
+        if !self.live.key.is_empty() {
+            encode_tagged(KEY_TAG, self.live.key.len() as u64, out);
+        }
+    }
+
+    pub(super) fn encode_between_key_and_value(&self, out: &mut impl BufMut) {
         encode_number(CREATE_REVISION_TAG, self.live.record.create_revision.0, out);
         encode_number(MOD_REVISION_TAG, self.live.mod_revision().0, out);
         encode_number(VERSION_TAG, self.live.record.version, out);
@@ -129,8 +139,8 @@ impl<'a, V: ValueLength> KeyValueFields<'a, V> {
         }
     }
 
-    pub(super) fn has_long_value(&self) -> bool {
-        self.value_bytes > LONG_VALUE_BYTES
+    pub(super) fn is_long(&self) -> bool {
+        self.value_bytes.max(self.live.key.len()) > LONG_BYTES
     }
 
     /// Encodes the lease, the only field of a `KeyValue` that follows the value.

@@ -4,7 +4,7 @@
 //! gRPC sends the length of a message before the message. So a first walk adds up the length of the
 //! response ([`LargeRead`]), and a second one encodes it ([`LargeMessage`]), a part whenever the
 //! connection has space. Between two parts only the position of the second walk is kept, whatever
-//! the response's size. Long values are copied in parts, too.
+//! the response's size. Long keys and values are copied in parts, too.
 
 use std::collections::VecDeque;
 
@@ -284,9 +284,9 @@ pub struct LargeMessage {
     oldest: Option<ChangeId>,
     pieces: VecDeque<Piece>,
     left_bytes: u64,
-    /// A long value that did not fit into the previous part of the response. The next part
+    /// A long key-value that did not fit into the previous part of the response. The next part
     /// continues it.
-    unfinished_value: Option<LongValue>,
+    unfinished: Option<LongKeyValue>,
 }
 
 #[derive(Debug)]
@@ -302,8 +302,11 @@ enum Piece {
 }
 
 #[derive(Debug)]
-struct LongValue {
+struct LongKeyValue {
     id: ChangeId,
+    shape: KeyValueShape,
+    /// `None` once all that precedes the value is written.
+    written_key_bytes: Option<usize>,
     written_bytes: usize,
     /// A long value, decompressed once for all parts of the response. `None` if it is stored plain.
     decompressed: Option<Bytes>,
@@ -311,7 +314,7 @@ struct LongValue {
 
 impl LargeMessage {
     fn new(view: View, oldest: Option<ChangeId>) -> Self {
-        Self { view, oldest, pieces: VecDeque::new(), left_bytes: 0, unfinished_value: None }
+        Self { view, oldest, pieces: VecDeque::new(), left_bytes: 0, unfinished: None }
     }
 
     fn push_bytes(&mut self, bytes: Bytes) {
@@ -331,12 +334,12 @@ impl LargeMessage {
 
     /// The memory of a value that was decompressed for the previous part, and continues in the next.
     pub fn cached_bytes(&self) -> usize {
-        self.unfinished_value.as_ref().and_then(|it| it.decompressed.as_ref()).map_or(0, Bytes::len)
+        self.unfinished.as_ref().and_then(|it| it.decompressed.as_ref()).map_or(0, Bytes::len)
     }
 
     /// Frees the [cached bytes](Self::cached_bytes), so that the next part decompresses them again.
     pub fn drop_cache(&mut self) {
-        if let Some(value) = &mut self.unfinished_value {
+        if let Some(value) = &mut self.unfinished {
             value.decompressed = None;
         }
     }
@@ -360,12 +363,12 @@ impl LargeMessage {
                     }
                 }
                 Piece::Range { left_bytes: 0, .. } => drop(self.pieces.pop_front()),
-                // Finish a long value that did not fit, before the scan continues.
-                Piece::Range { left_bytes, .. } if self.unfinished_value.is_some() => {
-                    if let Some(unfinished_value) = &mut self.unfinished_value
-                        && unfinished_value.copy_part(view, part_bytes - len_before, &mut out)?
+                // Finish a long key-value that did not fit, before the scan continues.
+                Piece::Range { left_bytes, .. } if self.unfinished.is_some() => {
+                    if let Some(unfinished) = &mut self.unfinished
+                        && unfinished.copy_part(view, part_bytes - len_before, &mut out)?
                     {
-                        self.unfinished_value = None;
+                        self.unfinished = None;
                     }
                     *left_bytes -= (out.len() - len_before) as u64;
                 }
@@ -374,11 +377,11 @@ impl LargeMessage {
                         out: &mut out,
                         part_bytes,
                         tag: *tag,
-                        unfinished_value: &mut self.unfinished_value,
+                        unfinished: &mut self.unfinished,
                     };
                     let end = scan.step(view.snapshot(), &mut work, &mut sink)?;
                     *left_bytes -= (out.len() - len_before) as u64;
-                    if self.unfinished_value.is_some() {
+                    if self.unfinished.is_some() {
                         continue;
                     }
                     assert!(
@@ -403,19 +406,23 @@ struct PartSink<'a> {
     out: &'a mut BytesMut,
     part_bytes: usize,
     tag: u8,
-    unfinished_value: &'a mut Option<LongValue>,
+    unfinished: &'a mut Option<LongKeyValue>,
 }
 
 impl RangeSink for PartSink<'_> {
-    /// If a long value does not fit, writes only the fields before it, and leaves the rest to
-    /// `unfinished_value`.
+    /// If a long key-value does not fit, leaves all from its key on to `unfinished`.
     fn push(&mut self, live: &LiveKeyValue<'_>, shape: KeyValueShape) -> Checked<usize> {
         let fields = KeyValueFields::of(live, shape);
-        if fields.has_long_value() && self.out.len() + fields.field_len() > self.part_bytes {
+        if fields.is_long() && self.out.len() + fields.field_len() > self.part_bytes {
             fields.encode_tag_and_length(self.tag, self.out);
-            fields.encode_before_value(self.out);
-            *self.unfinished_value =
-                Some(LongValue { id: live.id, written_bytes: 0, decompressed: None });
+            fields.encode_before_key(self.out);
+            *self.unfinished = Some(LongKeyValue {
+                id: live.id,
+                shape,
+                written_key_bytes: Some(0),
+                written_bytes: 0,
+                decompressed: None,
+            });
             return Ok(PAUSE_COST);
         }
         let encoded_bytes = encode_key_value(self.tag, live, shape, self.out)?;
@@ -423,12 +430,27 @@ impl RangeSink for PartSink<'_> {
     }
 }
 
-impl LongValue {
-    /// Appends up to `free_bytes` more of a long value to `out`. Returns true once its key-value is
-    /// completely encoded.
-    fn copy_part(&mut self, view: &View, free_bytes: usize, out: &mut BytesMut) -> Checked<bool> {
+impl LongKeyValue {
+    /// Appends up to `free_bytes` more of the key and the value to `out`. Returns true once the
+    /// key-value is completely encoded.
+    fn copy_part(
+        &mut self,
+        view: &View,
+        mut free_bytes: usize,
+        out: &mut BytesMut,
+    ) -> Checked<bool> {
         let live = LoadedKeyValue::read_existing(view.snapshot(), self.id)?;
-        let fields = KeyValueFields::of(&live, KeyValueShape::Whole);
+        let fields = KeyValueFields::of(&live, self.shape);
+        if let Some(begin) = self.written_key_bytes {
+            let end = live.key.len().min(begin.saturating_add(free_bytes));
+            out.put_slice(&live.key[begin..end]);
+            free_bytes -= end - begin;
+            self.written_key_bytes = Some(end).filter(|end| *end < live.key.len());
+            if self.written_key_bytes.is_some() {
+                return Ok(false);
+            }
+            fields.encode_between_key_and_value(out);
+        }
         let value = fields.value();
         let end = value.len().min(self.written_bytes.saturating_add(free_bytes));
         let part = self.written_bytes..end;

@@ -116,8 +116,8 @@ impl ResponseDraft {
 pub struct DraftKeyValues(Vec<ReadResult>);
 
 impl DraftKeyValues {
-    pub fn value_bytes(&self) -> usize {
-        self.0.iter().flat_map(|read| &read.kvs).map(|kv| kv.value.len()).sum()
+    pub fn encoded_len(&self) -> usize {
+        self.0.iter().flat_map(|read| &read.kvs).map(prost::Message::encoded_len).sum()
     }
 }
 

@@ -6,9 +6,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use urd_base::ids::Revision;
 use urd_member::published::Published;
+use urd_memory::Kind;
 use urd_proto::etcdserverpb::ResponseHeader;
 use urd_rpc::encoded::Encoded;
-use urd_rpc::reply::{Reply, Respond};
+use urd_rpc::reply::{Reply, Respond, unless_cancelled};
 use urd_rpc::status::{CANCELLED, Status};
 use urd_store::command::CommandKind;
 use urd_store::{CommandOutcome, CommandResponse};
@@ -120,6 +121,24 @@ pub(super) fn answer_later<N: Tasks>(
             Err(status) => reply.fail(status),
         }
     });
+}
+
+/// Returns what `encode` makes, for a response that cannot be sent in parts. If there is no room for it,
+/// waits for memory and encodes it again. The connection counts it once it is sent.
+pub(super) async fn encode_when_it_fits(
+    node: &impl Tasks,
+    reply: &dyn Reply,
+    encode: impl Fn() -> Result<Encoded, Status>,
+) -> Result<Encoded, Status> {
+    until_uncongested(node, reply).await?;
+    let bytes = match encode()? {
+        message if reply.takes_whole(message.payload_len()) => return Ok(message),
+        message => message.payload_len(),
+    };
+    let account = reply.account();
+    let taking = async { Ok(account.take(Kind::Work, bytes).await.ok()) };
+    let _grant = unless_cancelled(reply, taking).await?;
+    encode()
 }
 
 /// Waits while the client's connection is congested with unread responses. Fails if the client has

@@ -31,7 +31,7 @@ use urd_store::auth::{Auth, AuthRequest, Authenticate, Caller};
 use urd_store::command::CommandKind;
 
 use super::access;
-use super::answers::{CallPlan, plan_in_task, until_uncongested};
+use super::answers::{CallPlan, encode_when_it_fits, plan_in_task};
 use super::requests::decode;
 use crate::auth::{Passwords, Tokens, new_token};
 use crate::fair_queue::Requester;
@@ -95,11 +95,19 @@ async fn serve_read<N: LogAccess>(
 ) -> Result<Encoded, Status> {
     linearizable(node).await?;
     // Lists of users, roles and permissions can be long.
-    until_uncongested(&**node, reply).await?;
+    let encode = || encode_read(&**node, method, message, reply.caller());
+    encode_when_it_fits(&**node, reply, encode).await
+}
+
+fn encode_read(
+    node: &impl LogAccess,
+    method: Method,
+    message: &Bytes,
+    caller: Option<&Caller>,
+) -> Result<Encoded, Status> {
     let published = node.published();
     let auth = published.view.auth();
     let header = Some(node.header(&published));
-    let caller = reply.caller();
     Ok(match method {
         Method::AuthUserGet => get_user(auth, caller, header, &decode(message)?)?,
         Method::AuthRoleGet => get_role(auth, caller, header, &decode(message)?)?,

@@ -202,6 +202,7 @@ async fn hash<N: MaintenanceAccess>(
     reply: &dyn Reply,
 ) -> Result<Encoded, Status> {
     let hashing = async {
+        let _alone = node.state().slow_readers.hashing.lock().await;
         let published = node.published();
         let start = Instant::now();
         let mut scan = StoreHash::new(published.view.clone());
@@ -238,6 +239,7 @@ pub(super) async fn hash_history<N: MaintenanceAccess>(
     share: &Share,
     revision: Revision,
 ) -> Result<HashKvResponse, Status> {
+    let _alone = node.state().slow_readers.hashing.lock().await;
     let published = node.published();
     let start = Instant::now();
     let run =

@@ -146,7 +146,7 @@ fn answer_draft<N: Tasks>(
         };
         let published = node.published();
         // Other responses may have taken the room during the read.
-        match key_values.filter(|it| reply.takes_whole(it.value_bytes())) {
+        match key_values.filter(|it| reply.takes_whole(it.encoded_len())) {
             Some(key_values) => {
                 let response = draft.fill(key_values);
                 let answer = || answers::answer(&**node, &published, reply, Ok(response));

@@ -428,6 +428,13 @@ impl Drop for CallResponder {
 
 impl Respond for CallResponder {
     fn unary(mut self: Box<Self>, message: Encoded) {
+        // Closing an overdrawn connection would free the message only when its task runs.
+        let bytes = message.payload_len();
+        if bytes > COVERED_AT_ONCE_BYTES && !self.account().grant(Kind::Buffers).try_cover(bytes) {
+            self.account().pool().count_refusal();
+            let text = "urd: no memory is left for the response";
+            return self.fail(Status::new(Code::Unavailable, text));
+        }
         let sent_bytes = self.calls.session().respond_unary(self.slot, message);
         if self.calls.session.borrow().queued_bytes > 0
             || sent_bytes.is_ok_and(|bytes| bytes > COVERED_AT_ONCE_BYTES)

@@ -103,6 +103,31 @@ fn a_range_may_go_on_in_parts_after_any_slice() {
 }
 
 #[test]
+fn no_part_is_much_longer_than_asked_for_because_of_a_long_key() {
+    let mut feed = Feed::new();
+    for (nth, value_bytes) in [0, 5, 50_000].into_iter().enumerate() {
+        let key = format!("key{nth}{}", "-".repeat(100_000));
+        ok(feed.apply(&Command::Put(put(&key, &"v".repeat(value_bytes)))));
+    }
+    let view = feed.view();
+    for keys_only in [false, true] {
+        let request = RangeRequest { keys_only, ..range("key", "\0") };
+        let scan = RangeScan::new(view.clone(), &request).unwrap().unwrap();
+        let mut read = LargeRead::range(scan, Bytes::new());
+        while !read.measure(usize::MAX).unwrap() {}
+        let (mut message, mut received) =
+            (read.into_message(ResponseHeader::default()), Vec::new());
+        while message.left() > 0 {
+            let part = message.part(3000).unwrap();
+            assert!(part.len() < 3100, "{}", part.len());
+            received.extend_from_slice(&part);
+        }
+        let response = RangeResponse::decode(&received[..]).unwrap();
+        assert!(response.kvs == view.range(&request).unwrap().unwrap().kvs);
+    }
+}
+
+#[test]
 fn long_keys_and_bounds_select_the_same_keys_in_slices() {
     const KEY_BYTES: usize = 5000;
     let key = |nth: usize| format!("key{nth:02}{}", "-".repeat(KEY_BYTES * (nth % 5).min(1)));

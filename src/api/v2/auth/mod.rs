@@ -107,8 +107,8 @@ async fn read_linearizably<N: LogAccess, T: Send + 'static>(
     work: impl FnOnce(&View) -> Checked<T> + Send + 'static,
 ) -> Result<T, V2Refusal> {
     let view = linearizable_view(node).await?;
-    fail_if_damaged(&**node, node.run_store_read(move || work(&view)).await)
-        .map_err(|_| V2Refusal::internal())
+    let read = node.state().turns.short_read(node.run_store_read(move || work(&view)));
+    fail_if_damaged(&**node, read.await).map_err(|_| V2Refusal::internal())
 }
 
 /// Enabling requires the user `root`, and creates the role `guest`.
