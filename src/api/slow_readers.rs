@@ -9,6 +9,8 @@ use std::sync::Arc;
 use tokio::sync::{Mutex, Notify};
 use urd_memory::{Account, Grant, Kind};
 
+use crate::fair_queue::FairQueue;
+
 /// Temporary files, for responses that cannot be produced again, and whose memory others need.
 pub trait SpillSpace: Send + Sync {
     /// `None` if there is no room for `bytes` bytes. It may block, like the file's methods.
@@ -28,7 +30,7 @@ pub struct SlowReaders {
     /// Responses make room one at a time, because the first may free enough.
     pub(crate) making_room: Mutex<()>,
     /// Hashes run one at a time, because each keeps a view and a state that grows with the store.
-    pub(crate) hashing: Mutex<()>,
+    pub(crate) hashing: FairQueue,
     /// The newest checkpoint whose view any response has taken.
     pub(crate) checkpoint: Cell<u64>,
     pub(crate) checkpoint_changed: Notify,

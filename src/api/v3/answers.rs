@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use urd_base::ids::Revision;
 use urd_member::published::Published;
-use urd_memory::Kind;
+use urd_memory::{Grant, Kind};
 use urd_proto::etcdserverpb::ResponseHeader;
 use urd_rpc::encoded::Encoded;
 use urd_rpc::reply::{Reply, Respond, unless_cancelled};
@@ -14,6 +14,7 @@ use urd_rpc::status::{CANCELLED, Status};
 use urd_store::command::CommandKind;
 use urd_store::{CommandOutcome, CommandResponse};
 
+use super::granted;
 use crate::node::{LogAccess, StateAccess, Tasks};
 
 /// Sends the outcome of an applied request to its client, with cluster id, member id and term in
@@ -84,6 +85,7 @@ pub fn respond_in_task<N: Tasks>(
 /// How a call is completed after its checks.
 pub(super) enum CallPlan {
     Respond(Encoded),
+    RespondWithGrant(Encoded, Grant),
     /// The encoded request goes through the log, and the client gets its outcome.
     Propose(CommandKind, Bytes),
 }
@@ -97,6 +99,9 @@ pub(super) fn plan_in_task<N: LogAccess>(
     node.spawn_with(|node| async move {
         match plan(&node, &*reply).await {
             Ok(CallPlan::Respond(response)) => reply.unary(response),
+            Ok(CallPlan::RespondWithGrant(response, grant)) => {
+                Box::pin(granted::respond(&*node, reply, response, grant)).await;
+            }
             Ok(CallPlan::Propose(kind, request)) => node.propose(kind, &request, reply),
             Err(status) => reply.fail(status),
         }
@@ -123,22 +128,24 @@ pub(super) fn answer_later<N: Tasks>(
     });
 }
 
-/// Returns what `encode` makes, for a response that cannot be sent in parts. If there is no room for it,
-/// waits for memory and encodes it again. The connection counts it once it is sent.
+/// Responds with what `encode` makes. If there is no room for that, waits for memory and encodes it again.
 pub(super) async fn encode_when_it_fits(
     node: &impl Tasks,
     reply: &dyn Reply,
     encode: impl Fn() -> Result<Encoded, Status>,
-) -> Result<Encoded, Status> {
+) -> Result<CallPlan, Status> {
     until_uncongested(node, reply).await?;
     let bytes = match encode()? {
-        message if reply.takes_whole(message.payload_len()) => return Ok(message),
+        message if reply.takes_whole(message.payload_len()) => {
+            return Ok(CallPlan::Respond(message));
+        }
         message => message.payload_len(),
     };
-    let account = reply.account();
-    let taking = async { Ok(account.take(Kind::Work, bytes).await.ok()) };
-    let _grant = unless_cancelled(reply, taking).await?;
-    encode()
+    let mut grant = reply.account().grant(Kind::Work);
+    // A larger response than a call can get is served all the same.
+    let bytes = bytes.min(grant.account().pool().grant_bytes_max(Kind::Work) / 2);
+    unless_cancelled(reply, async { Ok(grant.resize(bytes).await.ok()) }).await?;
+    Ok(CallPlan::RespondWithGrant(encode()?, grant))
 }
 
 /// Waits while the client's connection is congested with unread responses. Fails if the client has

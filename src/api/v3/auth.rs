@@ -82,7 +82,7 @@ async fn read_or_prepare_change<N: LogAccess>(
         Method::AuthRoleDelete => AuthRequest::RoleDelete(decode(message)?),
         Method::AuthRoleGrantPermission => AuthRequest::RoleGrantPermission(decode(message)?),
         Method::AuthRoleRevokePermission => AuthRequest::RoleRevokePermission(decode(message)?),
-        _ => return serve_read(node, method, message, reply).await.map(CallPlan::Respond),
+        _ => return serve_read(node, method, message, reply).await,
     };
     Ok(CallPlan::Propose(CommandKind::Auth, encode(node, &change)?))
 }
@@ -92,7 +92,7 @@ async fn serve_read<N: LogAccess>(
     method: Method,
     message: &Bytes,
     reply: &dyn Reply,
-) -> Result<Encoded, Status> {
+) -> Result<CallPlan, Status> {
     linearizable(node).await?;
     // Lists of users, roles and permissions can be long.
     let encode = || encode_read(&**node, method, message, reply.caller());

@@ -202,12 +202,13 @@ async fn hash<N: MaintenanceAccess>(
     reply: &dyn Reply,
 ) -> Result<Encoded, Status> {
     let hashing = async {
-        let _alone = node.state().slow_readers.hashing.lock().await;
+        let share = reply.scheduler_share();
+        let _place = node.state().slow_readers.hashing.enter(&(&share).into()).await;
         let published = node.published();
         let start = Instant::now();
         let mut scan = StoreHash::new(published.view.clone());
         let step = move || scan.step(limits::HASH_SLICE_BYTES);
-        let hash = run_in_turns(node, &reply.scheduler_share(), step).await?;
+        let hash = run_in_turns(node, &share, step).await?;
         node.upkeep().measure(ApiMeasurement::Read(MeasuredRead::Hash, start.elapsed()));
         Ok(Encoded::new(&HashResponse { header: Some(node.header(&published)), hash }))
     };
@@ -239,7 +240,7 @@ pub(super) async fn hash_history<N: MaintenanceAccess>(
     share: &Share,
     revision: Revision,
 ) -> Result<HashKvResponse, Status> {
-    let _alone = node.state().slow_readers.hashing.lock().await;
+    let _place = node.state().slow_readers.hashing.enter(&share.into()).await;
     let published = node.published();
     let start = Instant::now();
     let run =

@@ -9,6 +9,7 @@ pub mod cost;
 pub mod diagnostics;
 pub(crate) mod downgrade;
 pub(crate) mod election;
+mod granted;
 pub(crate) mod health;
 mod held_view;
 mod keep_alive;

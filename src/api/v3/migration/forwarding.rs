@@ -15,7 +15,8 @@ use futures_lite::future::zip;
 use prost::Message;
 use urd_base::error::{Rejected, Unavailable};
 use urd_base::ids::{LeaseId, Revision};
-use urd_proto::etcdserverpb::LeaseTimeToLiveRequest;
+use urd_memory::Kind;
+use urd_proto::etcdserverpb::{DeleteRangeRequest, LeaseTimeToLiveRequest, PutRequest};
 use urd_proto::header::ResponseWithHeader;
 use urd_rpc::call::Call;
 use urd_rpc::encoded::Encoded;
@@ -25,7 +26,7 @@ use urd_store::command::Command;
 use urd_store::migration::Phase;
 use urd_store::{self as store, View};
 
-use super::super::lease;
+use super::super::{granted, lease};
 use super::alarms;
 use super::common::{
     NO_CLIENT, charge_call_to_etcd, encoded, newest_etcd_revision, within_request_timeout,
@@ -96,13 +97,29 @@ pub(super) fn forward_call<N: ApiNode>(node: &Rc<N>, call: Call, serve: impl Ser
                 return call.reply.fail(status);
             }
         }
-        let forwarding = forward_to_etcd(&*node, call.method, &call.message);
+        let mut grant = call.reply.account().grant(Kind::Work);
+        let forwarding = async {
+            if may_return_key_values(call.method, &call.message) {
+                // The size is known only when etcd has responded, so assume one value of any size.
+                let bytes_max = grant.account().pool().grant_bytes_max(Kind::Work) / 2;
+                grant.resize(node.state().limits.request_bytes.min(bytes_max)).await.ok();
+            }
+            forward_to_etcd(&*node, call.method, &call.message).await
+        };
         match within_request_timeout(&*node, forwarding).await {
-            Ok(Some(response)) => call.reply.unary(response),
+            Ok(Some(response)) => granted::respond(&*node, call.reply, response, grant).await,
             Ok(None) => serve(&node, call),
             Err(status) => call.reply.fail(status),
         }
     });
+}
+
+fn may_return_key_values(method: Method, message: &Bytes) -> bool {
+    match method {
+        Method::Put => decode(message).is_ok_and(|put: PutRequest| put.prev_kv),
+        Method::DeleteRange => decode(message).is_ok_and(|it: DeleteRangeRequest| it.prev_kv),
+        _ => matches!(method, Method::Txn | Method::LeaseTimeToLive | Method::LeaseLeases),
+    }
 }
 
 /// Checks the caller's key permissions before a call is forwarded to etcd. The right to call the
