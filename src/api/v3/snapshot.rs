@@ -25,7 +25,6 @@ use urd_rpc::status::{CANCELLED, Code, Status};
 use urd_store::Checked;
 use urd_store::migration::Phase;
 
-use super::granted::send_in_parts;
 use super::held_view::{HeldView, change_bytes};
 use super::long_message::must_split;
 use super::movable::Fixed;
@@ -215,16 +214,33 @@ async fn send<N: Tasks>(
         let free_bytes = wait_for_capacity(node, stream, held_view).await?;
         node.state().turns.wait_for_turn(share).await;
         if must_split(held_view.account(), &message, free_bytes) {
-            let capacity = async |stream: &mut dyn ReplyStream| {
-                wait_for_capacity(node, stream, held_view).await
-            };
-            send_in_parts(node, stream, share, message.payload(), capacity).await?;
+            send_in_parts(node, stream, share, held_view, message.payload()).await?;
         } else {
             stream.send(message);
         }
         tracker.advance(blob_bytes);
         blob_bytes = next_blob_bytes;
     }
+}
+
+/// The grant of the download covers `payload`, so the connection gets only what it can send.
+async fn send_in_parts<N: Tasks>(
+    node: &N,
+    stream: &mut dyn ReplyStream,
+    share: &Share,
+    held_view: &mut HeldView,
+    mut payload: &[u8],
+) -> Result<(), Option<Status>> {
+    stream.begin_message(u32::try_from(payload.len()).expect("invariant: a piece is bounded"));
+    stream.preview_part(payload);
+    while !payload.is_empty() {
+        node.state().turns.wait_for_turn(share).await;
+        let free_bytes = wait_for_capacity(node, stream, held_view).await?;
+        let part;
+        (part, payload) = payload.split_at(free_bytes.min(payload.len()));
+        stream.send_part(Bytes::copy_from_slice(part));
+    }
+    Ok(())
 }
 
 async fn wait_for_disk(node: &impl Tasks, wait: Duration) {

@@ -7,14 +7,16 @@ put() { eventually at "$1" put "$2" "$3" >/dev/null 2>&1 || wrong "no put at mem
 watch() {
     ETCDCTL_ENDPOINTS=127.0.0.1:$C,127.0.0.1:$((C + 10)) etcdctl watch "$1" --rev 1 >"$T/$1" 2>&1 &
     pids+=($!)
-    eventually grep -q first "$T/$1" || wrong "no event of $1"
+    eventually grep -qs first "$T/$1" || wrong "no event of $1"
 }
 start_members 012
 put 0 busy first && put 0 quiet first
+# As with etcd, etcdctl gives up a watch that resumes during an election, so the member that stops must not lead.
+eventually elect 1 || wrong "member 1 does not lead"
 watch busy && watch quiet
 end_members TERM 0
 put 1 busy lost
-eventually grep -q lost "$T/busy" || wrong "no event of the majority"
+eventually grep -q lost "$T/busy" || wrong "no event of the majority: $(xargs <"$T/busy")"
 seen=$(at 1 get busy -w json | grep -oP '"mod_revision":\K\d+')
 end_members KILL 1 2
 
