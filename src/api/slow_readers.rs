@@ -1,6 +1,6 @@
 //! What the slow responses of a shard share.
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::BTreeMap;
 use std::io;
 use std::rc::{Rc, Weak};
@@ -31,6 +31,8 @@ pub struct SlowReaders {
     pub(crate) making_room: Mutex<()>,
     /// Hashes run one at a time, because each keeps a view and a state that grows with the store.
     pub(crate) hashing: FairQueue,
+    /// For calls that a migration forwards, and whose responses may be long.
+    pub(crate) forwarding: OnceCell<FairQueue>,
     /// The newest checkpoint whose view any response has taken.
     pub(crate) checkpoint: Cell<u64>,
     pub(crate) checkpoint_changed: Notify,

@@ -100,7 +100,7 @@ pub(super) fn plan_in_task<N: LogAccess>(
         match plan(&node, &*reply).await {
             Ok(CallPlan::Respond(response)) => reply.unary(response),
             Ok(CallPlan::RespondWithGrant(response, grant)) => {
-                Box::pin(granted::respond(&*node, reply, response, grant)).await;
+                granted::respond(&*node, reply, response, grant).await;
             }
             Ok(CallPlan::Propose(kind, request)) => node.propose(kind, &request, reply),
             Err(status) => reply.fail(status),

@@ -1,52 +1,51 @@
-//! Messages that exist as a whole under a grant. The connection gets only what it can send.
-
-use std::future::poll_fn;
+//! Responses that exist as a whole under a grant. They go to the connection in [parts](super::parts).
 
 use bytes::Bytes;
 use urd_memory::Grant;
 use urd_rpc::encoded::Encoded;
-use urd_rpc::fair::Share;
-use urd_rpc::reply::{Reply, ReplyStream};
-use urd_rpc::status::{CANCELLED, Status};
+use urd_rpc::reply::Reply;
+use urd_rpc::status::Status;
+use urd_store::{Checked, View};
 
+use super::held_view::HeldView;
+use super::movable::Movable;
+use super::parts::{self, MessageMemory, Parts};
 use crate::node::Tasks;
 
-/// `grant` was taken for an estimate of the message's size.
+struct Unsent(Bytes);
+
+impl Movable for Unsent {
+    fn move_to(&mut self, _: &View) -> bool {
+        true
+    }
+}
+
+impl Parts for Unsent {
+    fn left(&self) -> u64 {
+        self.0.len() as u64
+    }
+
+    /// A copy, because a slice would keep the whole message after its grant has ended.
+    fn part(&mut self, bytes: usize) -> Checked<Bytes> {
+        Ok(Bytes::copy_from_slice(&self.0.split_to(bytes.min(self.0.len()))))
+    }
+}
+
 pub(super) async fn respond(
     node: &impl Tasks,
     reply: Box<dyn Reply>,
     message: Encoded,
-    mut grant: Grant,
+    mut work: Grant,
 ) {
     if reply.takes_whole(message.payload_len()) {
-        drop(grant);
+        drop(work);
         return reply.unary(message);
     }
-    grant.cover(message.payload_len());
+    work.cover(message.payload_len());
     let share = reply.scheduler_share();
+    let memory = MessageMemory { view: HeldView::new(node, work.account()), work, head: None };
     let mut stream = reply.stream();
-    let capacity =
-        async |stream: &mut dyn ReplyStream| poll_fn(|context| stream.poll_capacity(context)).await;
-    let sent = send_in_parts(node, &mut *stream, &share, message.payload(), capacity).await;
-    stream.finish(sent.map_or(CANCELLED, |()| Status::OK));
-}
-
-/// `capacity` waits until the stream takes more, and returns how much.
-pub(super) async fn send_in_parts<E>(
-    node: &impl Tasks,
-    stream: &mut dyn ReplyStream,
-    share: &Share,
-    mut payload: &[u8],
-    mut capacity: impl AsyncFnMut(&mut dyn ReplyStream) -> Result<usize, E>,
-) -> Result<(), E> {
-    stream.begin_message(u32::try_from(payload.len()).expect("invariant: a message is bounded"));
-    stream.preview_part(payload);
-    while !payload.is_empty() {
-        node.state().turns.wait_for_turn(share).await;
-        let free_bytes = capacity(stream).await?;
-        let part;
-        (part, payload) = payload.split_at(free_bytes.min(payload.len()));
-        stream.send_part(Bytes::copy_from_slice(part));
-    }
-    Ok(())
+    let unsent = Unsent(message.into_payload());
+    let sent = Box::pin(parts::send(node, unsent, memory, &mut *stream, &share)).await;
+    stream.finish(sent.err().unwrap_or(Status::OK));
 }

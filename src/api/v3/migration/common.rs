@@ -84,9 +84,7 @@ pub(super) fn charge_call_to_etcd(node: &impl Tasks) -> Grant {
 
 /// A response of etcd, for this member's client.
 pub(super) fn encoded(response: &[u8]) -> Encoded {
-    /// Bytes reserved for a `ResponseHeader` that the caller may append.
-    const HEADER_BYTES: usize = 64;
-    let mut encoded = Encoded::with_capacity(response.len() + HEADER_BYTES);
+    let mut encoded = Encoded::with_capacity(response.len());
     encoded.buffer().extend_from_slice(response);
     encoded
 }

@@ -12,11 +12,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_lite::future::zip;
-use prost::Message;
+use prost::encoding::{DecodeContext, decode_key, skip_field};
+use prost::{DecodeError, Message};
 use urd_base::error::{Rejected, Unavailable};
 use urd_base::ids::{LeaseId, Revision};
-use urd_memory::Kind;
-use urd_proto::etcdserverpb::{DeleteRangeRequest, LeaseTimeToLiveRequest, PutRequest};
+use urd_memory::{Grant, Kind};
+use urd_proto::etcdserverpb::{
+    DeleteRangeRequest, LeaseTimeToLiveRequest, PutRequest, ResponseHeader,
+};
 use urd_proto::header::ResponseWithHeader;
 use urd_rpc::call::Call;
 use urd_rpc::encoded::Encoded;
@@ -28,9 +31,8 @@ use urd_store::{self as store, View};
 
 use super::super::{granted, lease};
 use super::alarms;
-use super::common::{
-    NO_CLIENT, charge_call_to_etcd, encoded, newest_etcd_revision, within_request_timeout,
-};
+use super::common::{NO_CLIENT, charge_call_to_etcd, newest_etcd_revision, within_request_timeout};
+use crate::fair_queue::{FairQueue, Place};
 use crate::migration::source::{CALL_TIMEOUT, SourceClient};
 use crate::migration::users::AuthVersion;
 use crate::node::{
@@ -45,6 +47,10 @@ const BLOCKED_RETRIES_MAX: u32 = 100;
 /// A change of users is copied by a snapshot, which may take longer than a client waits. The change
 /// has succeeded, so it is acknowledged after this time in any case.
 const USERS_WAIT: Duration = Duration::from_secs(3);
+/// A shard may wait for one long response for each this many bytes that a call can get.
+const BYTES_PER_PLACE: usize = 8 << 20;
+/// A call waits for this much memory before it is forwarded.
+const FIRST_GRANT_BYTES: usize = 64 << 10;
 
 /// Whether a request goes to etcd while this cluster follows it.
 pub(super) fn is_for_etcd(method: Method, message: &Bytes) -> bool {
@@ -98,20 +104,24 @@ pub(super) fn forward_call<N: ApiNode>(node: &Rc<N>, call: Call, serve: impl Ser
             }
         }
         let mut grant = call.reply.account().grant(Kind::Work);
-        let forwarding = async {
-            if may_return_key_values(call.method, &call.message) {
-                // The size is known only when etcd has responded, so assume one value of any size.
-                let bytes_max = grant.account().pool().grant_bytes_max(Kind::Work) / 2;
-                grant.resize(node.state().limits.request_bytes.min(bytes_max)).await.ok();
-            }
-            forward_to_etcd(&*node, call.method, &call.message).await
-        };
+        let forwarding = forward_to_etcd(&*node, &call, &mut grant);
         match within_request_timeout(&*node, forwarding).await {
             Ok(Some(response)) => granted::respond(&*node, call.reply, response, grant).await,
             Ok(None) => serve(&node, call),
             Err(status) => call.reply.fail(status),
         }
     });
+}
+
+/// A response can be counted only once it has arrived as a whole. So only a few calls may wait for one,
+/// and none begins while earlier responses have used up the memory.
+async fn wait_for_place(node: &impl Tasks, call: &Call, grant: &mut Grant) -> Place {
+    let places = grant.account().pool().grant_bytes_max(Kind::Work) / BYTES_PER_PLACE;
+    let new_queue = || FairQueue::with_places(places.clamp(4, 4096));
+    let queue = node.state().slow_readers.forwarding.get_or_init(new_queue);
+    let place = queue.enter(&(&call.reply.scheduler_share()).into()).await;
+    grant.resize(FIRST_GRANT_BYTES).await.ok();
+    place
 }
 
 fn may_return_key_values(method: Method, message: &Bytes) -> bool {
@@ -159,12 +169,19 @@ fn check_key_permissions<N: StateAccess>(node: &N, view: &View, call: &Call) -> 
 /// serve it.
 async fn forward_to_etcd<N: Tasks>(
     node: &N,
-    method: Method,
-    message: &Bytes,
+    call: &Call,
+    grant: &mut Grant,
 ) -> Result<Option<Encoded>, Status> {
+    let (method, message) = (call.method, &call.message);
     let migration = &node.state().migration;
     let mut retries = 0;
     loop {
+        // The phase may change during this wait, so it is read afterwards.
+        let place = if may_return_key_values(method, message) {
+            Some(wait_for_place(node, call, grant).await)
+        } else {
+            None
+        };
         match migration.progress().phase {
             None => return Ok(None),
             Some(Phase::Aborted) => return Err(Unavailable::Incomplete.into()),
@@ -179,7 +196,10 @@ async fn forward_to_etcd<N: Tasks>(
             Some(Phase::Copying | Phase::Following) => {}
         }
         let client = migration.client().ok_or_else(|| Status::new(Code::Unavailable, NO_CLIENT))?;
-        let status = match client.link().call(CALL_TIMEOUT, method, message.clone()).await {
+        let result = client.link().call(CALL_TIMEOUT, method, message.clone()).await;
+        grant.cover(result.as_ref().map_or(0, Bytes::len));
+        drop(place);
+        let status = match result {
             Ok(response) => {
                 if changes_users(method) {
                     with_timeout(node, USERS_WAIT, await_copy_of_users(node, client), || ()).await;
@@ -231,10 +251,25 @@ async fn await_copy_of_response<N: StateAccess>(
         return Err(Unavailable::TimedOut.into());
     }
     let header = node.header_at(&node.published(), revision);
-    let mut encoded = encoded(&response);
-    // Append this member's header to etcd's response: protobuf decoders merge both headers, and use
-    // the later values.
-    encoded.append(&ResponseWithHeader { header: Some(header) });
+    with_header(&response, header)
+        .map_err(|_| Status::new(Code::Internal, "urd: the source has sent an invalid response"))
+}
+
+/// Appending `header` would do for protobuf, but a long response would then have two in JSON.
+fn with_header(response: &[u8], header: ResponseHeader) -> Result<Encoded, DecodeError> {
+    const HEADER_FIELD: u32 = 1;
+    let header = ResponseWithHeader { header: Some(header) };
+    let mut encoded = Encoded::with_capacity(response.len() + header.encoded_len());
+    encoded.append(&header);
+    let mut rest = response;
+    while !rest.is_empty() {
+        let field = rest;
+        let (number, wire_type) = decode_key(&mut rest)?;
+        skip_field(wire_type, number, &mut rest, DecodeContext::default())?;
+        if number != HEADER_FIELD {
+            encoded.buffer().extend_from_slice(&field[..field.len() - rest.len()]);
+        }
+    }
     Ok(encoded)
 }
 
@@ -265,4 +300,22 @@ async fn etcd_newest_revision<N: StateAccess>(node: &N) -> Result<Revision, Unav
         tracing::debug!(reason = &*status.message, "cannot query etcd for its latest revision");
         Unavailable::TimedOut
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use urd_proto::etcdserverpb::DeleteRangeResponse;
+
+    use super::*;
+
+    #[test]
+    fn a_forwarded_response_has_only_this_members_header() {
+        let header = |member_id| ResponseHeader { member_id, ..ResponseHeader::default() };
+        let response = |member_id| {
+            let header = Some(header(member_id));
+            DeleteRangeResponse { header, deleted: 3, prev_kvs: Vec::new() }.encode_to_vec()
+        };
+        assert_eq!(with_header(&response(1), header(2)).unwrap().payload(), response(2));
+        assert!(with_header(&[10, 5], header(2)).is_err());
+    }
 }
