@@ -6,6 +6,9 @@
 WAIT_SECONDS=120
 start_standby() { start_members 012 --migrate-from="http://127.0.0.1:$((C + 30))"; }
 prints() { grep -q -- "$1" <(at "${@:2}" 2>&1); }
+# A busy machine may depose member 0 during the copy.
+# shellcheck disable=SC2317 # `eventually` calls it.
+followers_lack_room() { elect 0 && prints 'free that much, starting with the members whose' 0 migrate status; }
 # Lets the source compact past the standby, after it has grown by more than the followers have room for.
 outgrow_standby() {
     # Files that the members would delete later must not add to their room.
@@ -16,8 +19,7 @@ outgrow_standby() {
     at 3 put key "$1" && at 3 compaction "$(at 3 get key -w json | grep -oP '"revision":\K\d+')" || wrong "no compaction"
     for disk in "$T/m1" "$T/m2"; do mount -o "remount,size=$(($(du -sm "$disk" | cut -f 1) + 140))M" "$disk"; done
     start_standby
-    eventually elect 0 || wrong "member 0 does not lead"
-    eventually prints 'free that much, starting with the members whose' 0 migrate status || wrong "$(at 0 migrate status)"
+    eventually followers_lack_room || wrong "$(at 0 migrate status)"
 }
 trap 'umount --lazy "$T/m1" "$T/m2"; cleanup' EXIT
 for disk in "$T/m1" "$T/m2"; do
