@@ -1,4 +1,4 @@
-//! Responses that exist as a whole under a grant. They go to the connection in [parts](super::parts).
+//! Responses that exist as a whole under a grant. They go to the connection in [parts].
 
 use bytes::Bytes;
 use urd_memory::Grant;
