@@ -33,9 +33,6 @@ struct Cli {
     /// The etcd to compare with: a path, or a name on the search path
     #[arg(long, default_value = "etcd")]
     etcd: PathBuf,
-    /// An etcd that still has the v2 API
-    #[arg(long, default_value = "etcd")]
-    etcd_with_v2: PathBuf,
     /// The Go program of benches/clientv3, built. Without it, two faults are left out
     #[arg(long)]
     clientv3: Option<PathBuf>,
@@ -66,7 +63,7 @@ const PAGE: &str = "docs/reference/performance.md";
 const CURVE: &str = "curve";
 
 /// The tables of the page, by the names in their markers.
-const TABLES: [(&str, Measure); 18] = [
+const TABLES: [(&str, Measure); 17] = [
     ("machine", FiguresSetup::describe),
     ("first-command", requests::first_command),
     ("one-member", requests::one_member),
@@ -74,7 +71,6 @@ const TABLES: [(&str, Measure); 18] = [
     ("tls", requests::tls),
     ("gateway", requests::gateway),
     ("operations", operations::costs),
-    ("v2-operations", operations::v2_costs),
     ("lasting", operations::lasting),
     ("memory", operations::beyond_memory),
     ("faults", operations::faults),
@@ -156,7 +152,6 @@ fn setup(cli: &Cli) -> io::Result<FiguresSetup> {
     let built = env::current_exe()?.with_file_name("");
     Ok(FiguresSetup {
         etcd: cargo::etcd(&cli.etcd)?,
-        etcd_with_v2: cli.etcd_with_v2.clone(),
         urd: Program::new("Urd", built.join("urd")),
         clientv3: cli.clientv3.clone(),
         root,

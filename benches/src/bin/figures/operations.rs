@@ -5,7 +5,6 @@ use std::process::Command;
 use std::time::Instant;
 use std::{fs, io, slice, thread};
 
-use urd_benches::cargo;
 use urd_benches::cluster::Program;
 use urd_benches::operations::{Api, Operations, Subject};
 use urd_benches::page::first_table;
@@ -21,18 +20,10 @@ const STEADY_PUTS: &str =
     "--conns=4 --clients=64 put --rate=1000 --key-size=16 --val-size=256 --key-space-size=1000";
 
 pub fn costs(setup: &FiguresSetup) -> io::Result<String> {
-    costs_beside(setup, setup.etcd.clone(), Api::V3)
-}
-
-pub fn v2_costs(setup: &FiguresSetup) -> io::Result<String> {
-    costs_beside(setup, cargo::etcd(&setup.etcd_with_v2)?, Api::V2)
-}
-
-fn costs_beside(setup: &FiguresSetup, etcd: Program, api: Api) -> io::Result<String> {
-    let subjects = [Subject::etcd(etcd)?, Subject::urd(setup.urd.clone())?];
+    let subjects = [Subject::etcd(setup.etcd.clone())?, Subject::urd(setup.urd.clone())?];
     let benchmark = &setup.program("benchmark");
     let operations = Operations { subjects, benchmark, repetition: setup.repetition(), divisor: 1 };
-    Ok(operations.measure(api, "")?.table().to_string())
+    Ok(operations.measure(Api::V3, "")?.table().to_string())
 }
 
 pub fn lasting(setup: &FiguresSetup) -> io::Result<String> {

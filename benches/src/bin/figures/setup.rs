@@ -17,7 +17,6 @@ pub const MEGABYTE: f64 = 1e6;
 
 pub struct FiguresSetup {
     pub etcd: Program,
-    pub etcd_with_v2: PathBuf,
     pub urd: Program,
     pub clientv3: Option<PathBuf>,
     /// The directory for data.
