@@ -16,6 +16,7 @@ use prost::encoding::{DecodeContext, decode_key, skip_field};
 use prost::{DecodeError, Message};
 use urd_base::error::{Rejected, Unavailable};
 use urd_base::ids::{LeaseId, Revision};
+use urd_base::limits::RESPONSE_BYTES_MAX;
 use urd_memory::{Grant, Kind};
 use urd_proto::etcdserverpb::{
     DeleteRangeRequest, LeaseTimeToLiveRequest, PutRequest, ResponseHeader,
@@ -249,6 +250,11 @@ async fn await_copy_of_response<N: StateAccess>(
     let has_ended = progress.phase.is_none();
     if has_ended && revision > Revision(0) && node.published().view.compacted() > revision {
         return Err(Unavailable::TimedOut.into());
+    }
+    if response.len() > RESPONSE_BYTES_MAX {
+        let text =
+            "urd: the request was applied, but its response is too large; read the keys in pages";
+        return Err(Status::new(Code::ResourceExhausted, text));
     }
     let header = node.header_at(&node.published(), revision);
     with_header(&response, header)
