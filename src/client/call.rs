@@ -7,7 +7,8 @@ use bytes::Bytes;
 use futures_lite::stream::Stream;
 use http::uri::PathAndQuery;
 use prost::Message;
-use tonic::client::Grpc;
+use tonic::body::Body;
+use tonic::client::{Grpc, GrpcService};
 use tonic::metadata::MetadataValue;
 use tonic::transport::Channel;
 use tonic::{Code, Request, Status, Streaming};
@@ -17,6 +18,7 @@ use urd_proto::etcdserverpb as pb;
 use urd_proto::grpc_health_v1::health_check_response::ServingStatus;
 use urd_proto::grpc_health_v1::{HealthCheckRequest, HealthCheckResponse};
 
+use crate::gate::{GatedChannel, ResponseGate};
 use crate::raw::Raw;
 
 pub const AUTHENTICATE: &str = "/etcdserverpb.Auth/Authenticate";
@@ -56,20 +58,19 @@ pub struct EndpointConnection<T> {
     /// Serial number that [`Failover`](crate::failover::Failover) assigns when it switches to this
     /// connection; 0 until then.
     pub(crate) serial_number: u64,
-    grpc: Grpc<Channel>,
+    channel: Channel,
+    response_bytes_max: usize,
 }
 
 impl<T> EndpointConnection<T> {
     pub fn new(target: T, channel: Channel, response_bytes_max: usize) -> EndpointConnection<T> {
-        let grpc = Grpc::new(channel)
-            .max_decoding_message_size(response_bytes_max)
-            .max_encoding_message_size(usize::MAX);
         EndpointConnection {
             target,
             metadata: Metadata::default(),
             token_set_at: Instant::now(),
             serial_number: 0,
-            grpc,
+            channel,
+            response_bytes_max,
         }
     }
 
@@ -78,9 +79,11 @@ impl<T> EndpointConnection<T> {
         self.token_set_at = Instant::now();
     }
 
-    async fn ready_client(&self) -> Result<Grpc<Channel>, Status> {
-        let mut grpc = self.grpc.clone();
-        grpc.ready().await.map_err(|error| Status::from_error(Box::new(error)))?;
+    async fn ready_client<S: GrpcService<Body>>(&self, channel: S) -> Result<Grpc<S>, Status> {
+        let mut grpc = Grpc::new(channel)
+            .max_decoding_message_size(self.response_bytes_max)
+            .max_encoding_message_size(usize::MAX);
+        grpc.ready().await.map_err(|error| Status::from_error(error.into()))?;
         Ok(grpc)
     }
 
@@ -91,7 +94,7 @@ impl<T> EndpointConnection<T> {
         metadata: &Metadata,
         request: impl Message,
     ) -> Result<A, Status> {
-        self.unary_raw(path, metadata, Raw::from_message(&request)).await?.decode_response()
+        self.unary_raw(path, metadata, Raw::from_message(&request), None).await?.decode_response()
     }
 
     pub(crate) async fn unary_raw(
@@ -99,13 +102,18 @@ impl<T> EndpointConnection<T> {
         path: &'static str,
         metadata: &Metadata,
         request: Raw,
+        gate: Option<&ResponseGate>,
     ) -> Result<Raw, Status> {
-        let mut grpc = self.ready_client().await?;
-        let path = PathAndQuery::from_static(path);
-        Ok(grpc
-            .unary(metadata.wrap_in_request(request), path, ProstCodec::default())
-            .await?
-            .into_inner())
+        let (request, path) = (metadata.wrap_in_request(request), PathAndQuery::from_static(path));
+        let (channel, codec) = (self.channel.clone(), ProstCodec::default());
+        let response = match gate.cloned() {
+            None => self.ready_client(channel).await?.unary(request, path, codec).await,
+            Some(gate) => {
+                let mut grpc = self.ready_client(GatedChannel { channel, gate }).await?;
+                Box::pin(grpc.unary(request, path, codec)).await
+            }
+        };
+        Ok(response?.into_inner())
     }
 
     /// Starts a bidirectional streaming call of the gRPC method `path`, without a timeout.
@@ -115,7 +123,7 @@ impl<T> EndpointConnection<T> {
         metadata: &Metadata,
         requests: impl Stream<Item = Q> + Send + 'static,
     ) -> Result<Streaming<A>, Status> {
-        let mut grpc = self.ready_client().await?;
+        let mut grpc = self.ready_client(self.channel.clone()).await?;
         let path = PathAndQuery::from_static(path);
         Ok(grpc
             .streaming(metadata.wrap_in_request(requests), path, ProstCodec::default())

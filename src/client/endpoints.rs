@@ -31,6 +31,8 @@ use super::connect::{Connector, Encryption, ServerAddress};
 use crate::call::{self, Metadata, causes, is_broken};
 use crate::failover::Timeout::Deadline;
 use crate::failover::{CallFailure, Failover, Policy, Unusable, run_until};
+use crate::gate::ResponseGate;
+use crate::raw::Raw;
 use crate::tls::{self, TlsFailure, TlsIdentity};
 
 /// End of the status text if etcd may have carried out the request.
@@ -64,10 +66,9 @@ pub(super) const PAUSE: Duration = Duration::from_millis(50);
 pub(super) const RESPONSE_BYTES_MAX: usize = usize::MAX;
 const UNTRUSTED_CA_REASON: &str = "its certificate is from a CA that is not trusted";
 const NO_RESPONSE: &str = "no response in time";
-/// HTTP/2 flow-control window of each stream of a [client that forwards
-/// calls](super::Client::start_forwarding) for a proxy.
+/// HTTP/2 flow-control window of each stream of a shared connection.
 const STREAM_WINDOW_BYTES: u32 = 1 << 20;
-/// Other clients have few streams, but may download a snapshot from a distant site.
+/// A stream with its own connection may download a snapshot from a distant site.
 const OWN_STREAM_WINDOW_BYTES: u32 = 8 << 20;
 /// HTTP/2 flow-control window of a connection: the maximum, so that an unread stream blocks no
 /// other. `h2` also derives from it how many small frames may be unread. With an adaptive window,
@@ -165,14 +166,19 @@ impl ServerPolicy {
     /// Connects to an endpoint, logs in, and checks by `Status` that its member can be used. Has no
     /// timeout.
     async fn open_usable(&self, target: &Arc<Target>) -> Result<TargetLink, EndpointError> {
+        self.open_with_window(target, STREAM_WINDOW_BYTES).await
+    }
+
+    async fn open_with_window(
+        &self,
+        target: &Arc<Target>,
+        stream_window_bytes: u32,
+    ) -> Result<TargetLink, EndpointError> {
         let connector = target.connector();
         let endpoint = connector.endpoint(self.timing).map_err(unusable_endpoint)?;
         let endpoint = endpoint
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
-            .initial_stream_window_size(match self.role {
-                ClientRole::ForwardsCalls => STREAM_WINDOW_BYTES,
-                ClientRole::MakesOwnCalls => OWN_STREAM_WINDOW_BYTES,
-            });
+            .initial_stream_window_size(stream_window_bytes);
         let channel = connector.channel(endpoint).await;
         let channel =
             channel.map_err(|error| unusable_endpoint(self.connect_error_text(&error)))?;
@@ -340,7 +346,18 @@ impl Endpoints {
         path: &'static str,
         request: Q,
     ) -> Result<A, Status> {
-        let called = self.call(Deadline(Instant::now() + timeout), path, is_read(path), &request);
+        self.unary_gated(timeout, path, Raw::from_message(&request), None).await?.decode_response()
+    }
+
+    pub(super) async fn unary_gated(
+        &self,
+        timeout: Duration,
+        path: &'static str,
+        request: Raw,
+        gate: Option<&ResponseGate>,
+    ) -> Result<Raw, Status> {
+        let deadline = Deadline(Instant::now() + timeout);
+        let called = Box::pin(self.call_raw(deadline, path, is_read(path), request, gate));
         called.await.map_err(|failure| match failure {
             CallFailure::Ended(status) | CallFailure::Refused(status) => status,
             CallFailure::Broken(target, reason) => target.unanswered_status(path, &reason),
@@ -366,9 +383,9 @@ impl Endpoints {
             (shared_link.clone(), shared_link)
         } else {
             let shared_link = self.connection(Deadline(deadline)).await?;
-            match run_until_or_unusable(deadline, self.policy.open_usable(&shared_link.target))
-                .await
-            {
+            let opening =
+                self.policy.open_with_window(&shared_link.target, OWN_STREAM_WINDOW_BYTES);
+            match run_until_or_unusable(deadline, opening).await {
                 Ok(separate_link) => (shared_link, separate_link),
                 Err(Unusable::Refused(status)) => return Err(status),
                 Err(Unusable::Endpoint(reason)) => {

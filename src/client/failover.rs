@@ -23,6 +23,7 @@ use tokio::sync::Mutex;
 use tonic::{Code, Status};
 
 use crate::call::{EndpointConnection, is_broken, needs_login};
+use crate::gate::ResponseGate;
 use crate::raw::Raw;
 
 /// Maximum number of logins for one request. Every change to users or roles requires a new login.
@@ -186,23 +187,24 @@ impl<P: Policy> Failover<P> {
     ) -> Result<A, CallFailure<P>> {
         // Box the retry loop, so that it is not inlined into the future of each gRPC method.
         let called: Pin<Box<dyn Future<Output = _>>> =
-            Box::pin(self.call_raw(timeout, path, is_read, Raw::from_message(request)));
+            Box::pin(self.call_raw(timeout, path, is_read, Raw::from_message(request), None));
         called.await?.decode_response().map_err(CallFailure::Refused)
     }
 
-    async fn call_raw(
+    pub(crate) async fn call_raw(
         &self,
         timeout: Timeout,
         path: &'static str,
         is_read: bool,
         request: Raw,
+        gate: Option<&ResponseGate>,
     ) -> Result<Raw, CallFailure<P>> {
         let mut login_count = 0;
         let mut broken_connections = 0;
         loop {
             let link = self.connection(timeout).await.map_err(CallFailure::Ended)?;
             let outcome =
-                timeout.limit(link.unary_raw(path, &link.metadata, request.clone())).await;
+                timeout.limit(link.unary_raw(path, &link.metadata, request.clone(), gate)).await;
             let status = match outcome {
                 Some(Ok(response)) => return Ok(response),
                 Some(Err(status)) => status,

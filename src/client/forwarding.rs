@@ -81,7 +81,7 @@ impl Endpoints {
                 // A member's earlier refusal says more than "cannot be reached".
                 Err(status) => return Err(last_refusal.unwrap_or(status)),
             };
-            let status = match link.unary_raw(path, metadata, message.clone()).await {
+            let status = match link.unary_raw(path, metadata, message.clone(), None).await {
                 Ok(response) => return Ok(response),
                 Err(status) => status,
             };

@@ -17,6 +17,7 @@
 //! - `endpoints` and `members` decide which endpoints a [`Client`] uses, and learn endpoints from
 //!   the list of members.
 //! - [`call`] makes one call on one connection, and interprets its status.
+//! - [`gate`] holds back a response until there is memory for it.
 //! - [`connect`] opens connections: TCP or a unix socket, with or without TLS.
 //! - [`http1`] sends HTTP/1.1 requests, also those of the tools and of the archive.
 //! - `get`, `forwarding` and `raw` fetch HTTP pages, and pass on the calls of other clients as
@@ -41,6 +42,7 @@ pub mod dns;
 mod endpoints;
 pub mod failover;
 mod forwarding;
+pub mod gate;
 pub mod get;
 pub mod http1;
 pub mod lookup;
@@ -172,6 +174,21 @@ impl Client {
         A: Message + Default + 'static,
     {
         self.unary_raw(timeout, path, Raw::from_message(&request)).await?.decode_response()
+    }
+
+    /// Like [`Client::unary_within`], for a response that `gate` must admit. Dropping the future cancels
+    /// the call.
+    pub async fn unary_gated(
+        &self,
+        timeout: Duration,
+        path: &'static str,
+        request: Raw,
+        gate: gate::ResponseGate,
+    ) -> Result<Raw, Status> {
+        self.run_cancellable(async move |endpoints: Rc<Endpoints>| {
+            endpoints.unary_gated(timeout, path, request, Some(&gate)).await
+        })
+        .await
     }
 
     fn unary_raw(

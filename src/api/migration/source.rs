@@ -9,6 +9,7 @@ use futures_lite::{Stream, StreamExt};
 use prost::Message;
 use urd_base::error::Rejected;
 use urd_base::ids::{LeaseId, Revision};
+pub use urd_client::gate::ResponseGate;
 pub use urd_client::get::OpenPage;
 pub use urd_client::http1::HttpAnswer;
 use urd_proto::etcdserverpb::{
@@ -45,6 +46,23 @@ pub trait SourceLink: Send + Sync {
         method: Method,
         request: Bytes,
     ) -> SourceCall<'_, Result<Bytes, Status>>;
+
+    /// Like `call`, for a response that `gate` must admit. A link without a network has it already.
+    fn call_gated(
+        &self,
+        timeout: Duration,
+        method: Method,
+        request: Bytes,
+        gate: ResponseGate,
+    ) -> SourceCall<'_, Result<Bytes, Status>> {
+        Box::pin(async move {
+            let response = self.call(timeout, method, request).await?;
+            gate(response.len())
+                .await
+                .map_err(|text| Status::new(Code::ResourceExhausted, text))?;
+            Ok(response)
+        })
+    }
 
     /// Like `call`, but with a client's `token` instead of the credentials of `--migrate-from-user`.
     fn call_as(

@@ -432,7 +432,8 @@ impl Respond for CallResponder {
         let bytes = message.payload_len();
         if bytes > COVERED_AT_ONCE_BYTES && !self.account().grant(Kind::Buffers).try_cover(bytes) {
             self.account().pool().count_refusal();
-            let text = "urd: no memory is left for the response";
+            let text =
+                "urd: no memory is left for the response; try again, or raise --memory-limit";
             return self.fail(Status::new(Code::Unavailable, text));
         }
         let sent_bytes = self.calls.session().respond_unary(self.slot, message);

@@ -6,8 +6,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_lite::{StreamExt, stream};
 use urd_api::migration::source::{
-    CALL_TIMEOUT, HttpAnswer, OpenPage, PerEndpoint, Responses, SourceCall, SourceClient,
-    SourceLink, UnusableEndpoint,
+    CALL_TIMEOUT, HttpAnswer, OpenPage, PerEndpoint, ResponseGate, Responses, SourceCall,
+    SourceClient, SourceLink, UnusableEndpoint,
 };
 use urd_base::ids::{LeaseId, Revision};
 use urd_client::{Client, EndpointError, Metadata, Raw};
@@ -30,6 +30,18 @@ impl SourceLink for ClientLink {
         Box::pin(async move {
             let Raw(response) = self.0.unary_within(timeout, method.path(), Raw(request)).await?;
             Ok(response)
+        })
+    }
+
+    fn call_gated(
+        &self,
+        timeout: Duration,
+        method: Method,
+        request: Bytes,
+        gate: ResponseGate,
+    ) -> SourceCall<'_, Result<Bytes, Status>> {
+        Box::pin(async move {
+            Ok(self.0.unary_gated(timeout, method.path(), Raw(request), gate).await?.0)
         })
     }
 

@@ -77,9 +77,11 @@ pub(super) fn precondition_error(reason: &str) -> Status {
     Status::new(Code::FailedPrecondition, format!("urd: {reason}"))
 }
 
-/// Counts the memory that the client of etcd holds for one call, besides the call's message.
+/// The memory that the client of etcd holds for one call, besides the call's message and a long response.
+pub(super) const CALL_BYTES: usize = 4096;
+
 pub(super) fn charge_call_to_etcd(node: &impl Tasks) -> Grant {
-    node.state().account.cover(Kind::Work, 4096)
+    node.state().account.cover(Kind::Work, CALL_BYTES)
 }
 
 /// A response of etcd, for this member's client.

@@ -16,11 +16,7 @@ use prost::encoding::{DecodeContext, decode_key, skip_field};
 use prost::{DecodeError, Message};
 use urd_base::error::{Rejected, Unavailable};
 use urd_base::ids::{LeaseId, Revision};
-use urd_base::limits::RESPONSE_BYTES_MAX;
-use urd_memory::{Grant, Kind};
-use urd_proto::etcdserverpb::{
-    DeleteRangeRequest, LeaseTimeToLiveRequest, PutRequest, ResponseHeader,
-};
+use urd_proto::etcdserverpb::{LeaseTimeToLiveRequest, ResponseHeader};
 use urd_proto::header::ResponseWithHeader;
 use urd_rpc::call::Call;
 use urd_rpc::encoded::Encoded;
@@ -33,7 +29,7 @@ use urd_store::{self as store, View};
 use super::super::{granted, lease};
 use super::alarms;
 use super::common::{NO_CLIENT, charge_call_to_etcd, newest_etcd_revision, within_request_timeout};
-use crate::fair_queue::{FairQueue, Place};
+use super::response_memory::{ResponseMemory, wait_for_place};
 use crate::migration::source::{CALL_TIMEOUT, SourceClient};
 use crate::migration::users::AuthVersion;
 use crate::node::{
@@ -48,10 +44,6 @@ const BLOCKED_RETRIES_MAX: u32 = 100;
 /// A change of users is copied by a snapshot, which may take longer than a client waits. The change
 /// has succeeded, so it is acknowledged after this time in any case.
 const USERS_WAIT: Duration = Duration::from_secs(3);
-/// A shard may wait for one long response for each this many bytes that a call can get.
-const BYTES_PER_PLACE: usize = 8 << 20;
-/// A call waits for this much memory before it is forwarded.
-const FIRST_GRANT_BYTES: usize = 64 << 10;
 
 /// Whether a request goes to etcd while this cluster follows it.
 pub(super) fn is_for_etcd(method: Method, message: &Bytes) -> bool {
@@ -104,33 +96,16 @@ pub(super) fn forward_call<N: ApiNode>(node: &Rc<N>, call: Call, serve: impl Ser
                 return call.reply.fail(status);
             }
         }
-        let mut grant = call.reply.account().grant(Kind::Work);
-        let forwarding = forward_to_etcd(&*node, &call, &mut grant);
+        let memory = ResponseMemory::new(call.reply.account());
+        let forwarding = forward_to_etcd(&*node, &call, &memory);
         match within_request_timeout(&*node, forwarding).await {
-            Ok(Some(response)) => granted::respond(&*node, call.reply, response, grant).await,
+            Ok(Some(response)) => {
+                granted::respond(&*node, call.reply, response, memory.into_grant()).await
+            }
             Ok(None) => serve(&node, call),
             Err(status) => call.reply.fail(status),
         }
     });
-}
-
-/// A response can be counted only once it has arrived as a whole. So only a few calls may wait for one,
-/// and none begins while earlier responses have used up the memory.
-async fn wait_for_place(node: &impl Tasks, call: &Call, grant: &mut Grant) -> Place {
-    let places = grant.account().pool().grant_bytes_max(Kind::Work) / BYTES_PER_PLACE;
-    let new_queue = || FairQueue::with_places(places.clamp(4, 4096));
-    let queue = node.state().slow_readers.forwarding.get_or_init(new_queue);
-    let place = queue.enter(&(&call.reply.scheduler_share()).into()).await;
-    grant.resize(FIRST_GRANT_BYTES).await.ok();
-    place
-}
-
-fn may_return_key_values(method: Method, message: &Bytes) -> bool {
-    match method {
-        Method::Put => decode(message).is_ok_and(|put: PutRequest| put.prev_kv),
-        Method::DeleteRange => decode(message).is_ok_and(|it: DeleteRangeRequest| it.prev_kv),
-        _ => matches!(method, Method::Txn | Method::LeaseTimeToLive | Method::LeaseLeases),
-    }
 }
 
 /// Checks the caller's key permissions before a call is forwarded to etcd. The right to call the
@@ -171,18 +146,14 @@ fn check_key_permissions<N: StateAccess>(node: &N, view: &View, call: &Call) -> 
 async fn forward_to_etcd<N: Tasks>(
     node: &N,
     call: &Call,
-    grant: &mut Grant,
+    memory: &ResponseMemory,
 ) -> Result<Option<Encoded>, Status> {
     let (method, message) = (call.method, &call.message);
     let migration = &node.state().migration;
     let mut retries = 0;
     loop {
         // The phase may change during this wait, so it is read afterwards.
-        let place = if may_return_key_values(method, message) {
-            Some(wait_for_place(node, call, grant).await)
-        } else {
-            None
-        };
+        let place = wait_for_place(node, call).await;
         match migration.progress().phase {
             None => return Ok(None),
             Some(Phase::Aborted) => return Err(Unavailable::Incomplete.into()),
@@ -197,8 +168,8 @@ async fn forward_to_etcd<N: Tasks>(
             Some(Phase::Copying | Phase::Following) => {}
         }
         let client = migration.client().ok_or_else(|| Status::new(Code::Unavailable, NO_CLIENT))?;
-        let result = client.link().call(CALL_TIMEOUT, method, message.clone()).await;
-        grant.cover(result.as_ref().map_or(0, Bytes::len));
+        let link = client.link();
+        let result = link.call_gated(CALL_TIMEOUT, method, message.clone(), memory.gate()).await;
         drop(place);
         let status = match result {
             Ok(response) => {
@@ -250,11 +221,6 @@ async fn await_copy_of_response<N: StateAccess>(
     let has_ended = progress.phase.is_none();
     if has_ended && revision > Revision(0) && node.published().view.compacted() > revision {
         return Err(Unavailable::TimedOut.into());
-    }
-    if response.len() > RESPONSE_BYTES_MAX {
-        let text =
-            "urd: the request was applied, but its response is too large; read the keys in pages";
-        return Err(Status::new(Code::ResourceExhausted, text));
     }
     let header = node.header_at(&node.published(), revision);
     with_header(&response, header)

@@ -23,6 +23,7 @@ mod guard;
 mod guests;
 pub(super) mod hold;
 pub(super) mod renewal;
+mod response_memory;
 mod source_lost;
 mod status;
 mod switch;

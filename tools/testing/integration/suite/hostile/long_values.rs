@@ -179,3 +179,43 @@ async fn sorts_that_exceed_the_budget_together_all_finish() {
     let counts = tokio::time::timeout(ANSWER_MAX, sorts.join_all()).await;
     assert_eq!(counts.expect("no sort is paused"), [200; 12]);
 }
+
+/// Makes the same call on 150 connections at once. All must succeed within a part of the limit.
+async fn crowd<Q, A>(server: &Server, path: &'static str, request: Q)
+where
+    Q: prost::Message + Clone + 'static,
+    A: prost::Message + Default + 'static,
+{
+    let mut clients = Vec::new();
+    for _ in 0..150 {
+        clients.push(Client::connect(&server.endpoint()).await);
+    }
+    let before = process::resident_bytes_peak(server.pid());
+    let mut calls = JoinSet::new();
+    for mut client in clients {
+        let request = request.clone();
+        calls.spawn(async move { client.call::<Q, A>(path, request).await.map(drop) });
+    }
+    for outcome in calls.join_all().await {
+        outcome.unwrap_or_else(|status| panic!("{path}: {status}"));
+    }
+    let growth = process::resident_bytes_peak(server.pid()) - before;
+    assert!(growth < LIMIT / 4 * 3, "{path}: {:.0} MiB", process::mib(growth));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn crowds_that_read_a_long_key_or_hash_it_are_all_served() {
+    if only_urd(REASON) {
+        return;
+    }
+    let server = start();
+    let mut client = Client::connect(&server.endpoint()).await;
+    client.put(put_request(&"k".repeat(1_000_000), b"")).await.expect("a put");
+    client.put(put_request("later", b"")).await.expect("a put");
+    let get = pb::request_op::Request::RequestRange(prefix_request("k"));
+    let success = vec![pb::RequestOp { request: Some(get) }];
+    let txn = pb::TxnRequest { success, ..Default::default() };
+    crowd::<_, pb::TxnResponse>(&server, "/etcdserverpb.KV/Txn", txn).await;
+    let hash = pb::HashKvRequest::default();
+    crowd::<_, pb::HashKvResponse>(&server, "/etcdserverpb.Maintenance/HashKV", hash).await;
+}

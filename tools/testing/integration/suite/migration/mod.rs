@@ -4,6 +4,7 @@
 //! - [`incomplete_copy`]: what do guests and probes get while there is no complete copy?
 //! - [`source_client`]: does the connection to etcd survive the loss of members and tokens?
 //! - [`locks`]: do clients of both clusters share a lock?
+//! - [`long_responses`]: do forwarded calls stay within the memory limit?
 //! - [`after_switch`]: do leases live as long as etcd renews them, and does etcd stay stopped?
 //! - [`replication`]: does the copy have the same data as etcd after kills of both?
 //! - [`sources`]: are learners, large values and an absent etcd handled?
@@ -18,6 +19,7 @@ mod forwarder;
 mod incomplete_copy;
 mod load;
 mod locks;
+mod long_responses;
 mod pair;
 mod replication;
 mod source_client;
