@@ -32,7 +32,7 @@ pub struct SlowReaders {
     /// Hashes run one at a time, because each keeps a view and a state that grows with the store.
     pub(crate) hashing: FairQueue,
     /// For calls that a migration forwards, and whose responses may be long.
-    pub(crate) forwarding: OnceCell<FairQueue>,
+    pub(crate) forwarding: [OnceCell<FairQueue>; 2],
     /// The newest checkpoint whose view any response has taken.
     pub(crate) checkpoint: Cell<u64>,
     pub(crate) checkpoint_changed: Notify,

@@ -4,10 +4,12 @@ use std::error::Error;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use futures_lite::{StreamExt, stream};
 use http::{Request, Response};
 use http_body_util::{BodyStream, StreamBody};
+use tokio::time::timeout;
 use tonic::Status;
 use tonic::body::Body;
 use tonic::transport::Channel;
@@ -15,6 +17,10 @@ use tower_service::Service;
 
 /// A message begins with a flag and its length.
 const HEAD_BYTES: usize = 5;
+/// Shorter than a call's timeout, which would blame the endpoint.
+const WAIT_MAX: Duration = Duration::from_secs(5);
+const NO_MEMORY: &str = "urd: the source has carried out the request, but other calls have the \
+                         memory for its response; read the keys again";
 
 type Pending<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
@@ -51,9 +57,8 @@ impl Service<Request<Body>> for GatedChannel {
                 head.extend(data.iter().take(HEAD_BYTES));
             }
             if let Some(&[_, length @ ..]) = head.first_chunk::<HEAD_BYTES>() {
-                gate(u32::from_be_bytes(length) as usize)
-                    .await
-                    .map_err(Status::resource_exhausted)?;
+                let admitted = timeout(WAIT_MAX, gate(u32::from_be_bytes(length) as usize)).await;
+                admitted.unwrap_or(Err(NO_MEMORY)).map_err(Status::resource_exhausted)?;
             }
             let body = StreamBody::new(stream::iter(first_frames).chain(rest));
             Ok(Response::from_parts(parts, Body::new(body)))

@@ -176,8 +176,7 @@ impl Client {
         self.unary_raw(timeout, path, Raw::from_message(&request)).await?.decode_response()
     }
 
-    /// Like [`Client::unary_within`], for a response that `gate` must admit. Dropping the future cancels
-    /// the call.
+    /// Like [`Client::unary_within`], for a response that `gate` must admit.
     pub async fn unary_gated(
         &self,
         timeout: Duration,
@@ -185,7 +184,7 @@ impl Client {
         request: Raw,
         gate: gate::ResponseGate,
     ) -> Result<Raw, Status> {
-        self.run_cancellable(async move |endpoints: Rc<Endpoints>| {
+        self.run_on_thread(async move |endpoints: Rc<Endpoints>| {
             endpoints.unary_gated(timeout, path, request, Some(&gate)).await
         })
         .await

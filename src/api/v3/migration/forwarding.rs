@@ -100,7 +100,9 @@ pub(super) fn forward_call<N: ApiNode>(node: &Rc<N>, call: Call, serve: impl Ser
         let forwarding = forward_to_etcd(&*node, &call, &memory);
         match within_request_timeout(&*node, forwarding).await {
             Ok(Some(response)) => {
-                granted::respond(&*node, call.reply, response, memory.into_grant()).await
+                // The request is no longer counted once its response begins.
+                drop(call.message);
+                granted::respond(&*node, call.reply, response, memory.into_grant()).await;
             }
             Ok(None) => serve(&node, call),
             Err(status) => call.reply.fail(status),

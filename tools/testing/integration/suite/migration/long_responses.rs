@@ -56,6 +56,7 @@ async fn long_responses_wait_for_memory_or_are_refused_unread() {
         Err(status) if status.code() == Code::Unavailable && status.message().contains("time") => {
             false
         }
+        Err(status) if status.message().contains("other calls have the memory") => false,
         Err(status) => panic!("{status}"),
     };
     for outcome in calls.join_all().await {
