@@ -63,7 +63,7 @@ pub(super) fn call<N: ApiNode>(
     let node = Rc::clone(&agent.node);
     let agent = Rc::new(agent);
     if method == Method::Leader {
-        return node.spawn_with(|_| async move { leader(&agent, &message, reply).await });
+        return node.spawn_with(|_| async move { leader(&agent, message, reply).await });
     }
     respond_in_task(&node, reply, async move |_, reply| match method {
         Method::Lock => lock(&agent, decode(&message)?, reply).await,
@@ -160,9 +160,10 @@ async fn resign<N: ApiNode>(
     Ok(Encoded::new(&ResignResponse { header }))
 }
 
-async fn leader<N: ApiNode>(agent: &QueueAgent<N>, message: &Bytes, reply: Box<dyn Reply>) {
+async fn leader<N: ApiNode>(agent: &QueueAgent<N>, message: Bytes, reply: Box<dyn Reply>) {
     let node = &*agent.node;
-    let leader = read_leader(agent, message, &*reply).await;
+    let leader = read_leader(agent, &message, &*reply).await;
+    drop(message);
     match leader.map(|it| LeaderMessage::new(node, &reply.account(), it)) {
         Ok(LeaderMessage::Whole(message)) => reply.unary(message),
         Ok(message) => {

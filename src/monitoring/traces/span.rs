@@ -24,8 +24,8 @@ pub(super) struct CallSpan {
     context: SpanContext,
     id: [u8; 8],
     method: Method,
-    /// The encoded request. Empty if the method streams requests.
-    message: Bytes,
+    /// The request itself is not kept, because nobody counts it while a slow client reads the response.
+    operation: Option<TracedOperation>,
     started: StartTime,
     /// A write's stage durations, and when it was published.
     write_stages: Option<(WriteStages, Instant)>,
@@ -45,7 +45,9 @@ impl CallSpan {
             context,
             id: new_id(),
             method: call.method,
-            message: call.message.clone(),
+            operation: (!call.method.streams_requests())
+                .then(|| operation::describe(call.method, &call.message))
+                .flatten(),
             started: StartTime { wall: SystemTime::now(), monotonic: Instant::now() },
             write_stages: None,
             unanswered_stream_requests: VecDeque::new(),
@@ -165,9 +167,7 @@ impl CallObserver for CallSpan {
         }
         let mut spans = vec![self.call_span(now, &status)];
         let mut parent = self.id.to_vec();
-        if !self.method.streams_requests()
-            && let Some(operation) = operation::describe(self.method, &self.message)
-        {
+        if let Some(operation) = self.operation.take() {
             let span = self.child_span(&self.id, operation, self.started.monotonic, now);
             parent.clone_from(&span.span_id);
             spans.push(span);

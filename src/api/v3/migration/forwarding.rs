@@ -21,6 +21,7 @@ use urd_proto::header::ResponseWithHeader;
 use urd_rpc::call::Call;
 use urd_rpc::encoded::Encoded;
 use urd_rpc::method::Method;
+use urd_rpc::reply::CallEvent;
 use urd_rpc::status::{Code, Status};
 use urd_store::command::Command;
 use urd_store::migration::Phase;
@@ -80,7 +81,7 @@ fn changes_users(method: Method) -> bool {
 
 /// Forwards a call to etcd, and sends etcd's response. If the migration ends meanwhile, the call
 /// goes to `serve`.
-pub(super) fn forward_call<N: ApiNode>(node: &Rc<N>, call: Call, serve: impl Serve<N>) {
+pub(super) fn forward_call<N: ApiNode>(node: &Rc<N>, mut call: Call, serve: impl Serve<N>) {
     // The permission check needs etcd's data and users.
     if !node.state().migration.has_copied_data() {
         return call.reply.fail(Unavailable::Incomplete.into());
@@ -102,6 +103,7 @@ pub(super) fn forward_call<N: ApiNode>(node: &Rc<N>, call: Call, serve: impl Ser
             Ok(Some(response)) => {
                 // The request is no longer counted once its response begins.
                 drop(call.message);
+                call.reply.record(CallEvent::Applied(response.payload()));
                 granted::respond(&*node, call.reply, response, memory.into_grant()).await;
             }
             Ok(None) => serve(&node, call),
@@ -171,8 +173,8 @@ async fn forward_to_etcd<N: Tasks>(
         }
         let client = migration.client().ok_or_else(|| Status::new(Code::Unavailable, NO_CLIENT))?;
         let link = client.link();
-        let result = link.call_gated(CALL_TIMEOUT, method, message.clone(), memory.gate()).await;
-        drop(place);
+        let result =
+            link.call_gated(CALL_TIMEOUT, method, message.clone(), memory.gate(place)).await;
         let status = match result {
             Ok(response) => {
                 if changes_users(method) {

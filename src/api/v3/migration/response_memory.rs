@@ -6,6 +6,7 @@ use bytes::Bytes;
 use urd_base::limits::RESPONSE_BYTES_MAX;
 use urd_base::mutex::Mutex;
 use urd_memory::{Account, Grant, Kind};
+use urd_proto::etcdserverpb::LeaseTimeToLiveRequest;
 use urd_proto::etcdserverpb::request_op::Request;
 use urd_rpc::call::Call;
 use urd_rpc::method::Method;
@@ -44,7 +45,10 @@ fn content_of_call(method: Method, message: &Bytes) -> Option<Content> {
         Method::Put => Request::RequestPut(decode(message).ok()?),
         Method::DeleteRange => Request::RequestDeleteRange(decode(message).ok()?),
         Method::Txn => Request::RequestTxn(decode_txn(message).ok()?),
-        Method::LeaseTimeToLive | Method::LeaseLeases => return Some(Content::Lists),
+        Method::LeaseTimeToLive => {
+            return decode::<LeaseTimeToLiveRequest>(message).ok()?.keys.then_some(Content::Lists);
+        }
+        Method::LeaseLeases => return Some(Content::Lists),
         _ => return None,
     })
 }
@@ -74,9 +78,13 @@ impl ResponseMemory {
         Self { account, grant: Arc::default() }
     }
 
-    pub(super) fn gate(&self) -> ResponseGate {
+    /// The gate keeps `place` until the call to the source has ended, even if its caller has not waited.
+    pub(super) fn gate(&self, place: Option<Place>) -> ResponseGate {
         let memory = self.clone();
-        Arc::new(move |bytes| Box::pin(memory.clone().admit(bytes)))
+        Arc::new(move |bytes| {
+            let _kept = &place;
+            Box::pin(memory.clone().admit(bytes))
+        })
     }
 
     async fn admit(self, bytes: usize) -> Result<(), &'static str> {
