@@ -29,6 +29,7 @@ use urd_store::{
 };
 
 use super::answers::answer_later;
+use super::key_length;
 use super::large::{self, ResponseOrigin};
 use super::requests::{decode, decode_txn, decode_valid};
 use crate::node::{
@@ -80,7 +81,8 @@ pub(super) fn check_range_permission(
 
 pub fn put<N: LogAccess>(node: &Rc<N>, message: &Bytes, reply: Box<dyn Reply>) {
     let checked = decode_valid(message, validate::put)
-        .and_then(|request| check_size(node, message).map(|()| request));
+        .and_then(|request| check_size(node, message).map(|()| request))
+        .and_then(|request| key_length::check_put(&**node, &request).map(|()| request));
     match checked {
         Ok(request) if quota::is_exceeded(node, quota::put_cost(&request)) => {
             quota::refuse(node, reply);
@@ -112,7 +114,9 @@ pub fn txn<N: LogAccess + MaintenanceAccess>(node: &Rc<N>, message: &Bytes, repl
                 node.queue_linearizable_read(WaitingRead::Txn(request, reply));
             }
         }
-        Ok(request) => match check_size(node, message) {
+        Ok(request) => match check_size(node, message)
+            .and_then(|()| key_length::check_txn(&**node, &request))
+        {
             Ok(()) if quota::is_exceeded(node, quota::txn_cost(&request)) => {
                 quota::refuse(node, reply);
             }

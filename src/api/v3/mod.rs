@@ -13,6 +13,7 @@ mod granted;
 pub(crate) mod health;
 mod held_view;
 mod keep_alive;
+mod key_length;
 pub mod kv;
 mod large;
 pub(crate) mod lease;

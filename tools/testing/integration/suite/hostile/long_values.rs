@@ -180,14 +180,14 @@ async fn sorts_that_exceed_the_budget_together_all_finish() {
     assert_eq!(counts.expect("no sort is paused"), [200; 12]);
 }
 
-/// Makes the same call on 150 connections at once. All must succeed within a part of the limit.
+/// Makes the same call on 300 connections at once. All must succeed within a part of the limit.
 async fn crowd<Q, A>(server: &Server, path: &'static str, request: Q)
 where
     Q: prost::Message + Clone + 'static,
     A: prost::Message + Default + 'static,
 {
     let mut clients = Vec::new();
-    for _ in 0..150 {
+    for _ in 0..300 {
         clients.push(Client::connect(&server.endpoint()).await);
     }
     let before = process::resident_bytes_peak(server.pid());
@@ -204,13 +204,19 @@ where
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn crowds_that_read_a_long_key_or_hash_it_are_all_served() {
+async fn crowds_that_read_long_keys_or_hash_a_long_value_are_all_served() {
     if only_urd(REASON) {
         return;
     }
     let server = start();
     let mut client = Client::connect(&server.endpoint()).await;
-    client.put(put_request(&"k".repeat(1_000_000), b"")).await.expect("a put");
+    let key = |bytes: u64| put_request(&"k".repeat(bytes as usize), b"");
+    for bytes in [120_000, LIMIT / 1024] {
+        client.put(key(bytes)).await.expect("a put");
+    }
+    let refusal = client.put(key(LIMIT / 1024 + 1)).await.expect_err("a key that is too long");
+    assert!(refusal.message().contains("raise --memory-limit"), "{refusal}");
+    client.put(put_request("value", &incompressible(500_000))).await.expect("a put");
     client.put(put_request("later", b"")).await.expect("a put");
     let get = pb::request_op::Request::RequestRange(prefix_request("k"));
     let success = vec![pb::RequestOp { request: Some(get) }];
