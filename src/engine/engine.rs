@@ -18,6 +18,13 @@ use crate::sizes::EngineSizes;
 /// Approximate size of an index entry without its key and payload.
 const INDEX_ENTRY_OVERHEAD_BYTES: usize = 14;
 
+/// The further memory that a long key takes in an index. It fills a leaf, so the branches repeat it
+/// about twice, and a merge holds all three copies again.
+#[inline]
+fn long_key_bytes(key: &[u8]) -> u64 {
+    5 * key.len().saturating_sub(1024) as u64
+}
+
 /// The store's only writer. It reads its own changes at once; readers see them after
 /// [`Engine::publish`].
 #[derive(Default)]
@@ -171,6 +178,7 @@ impl Engine {
         let record_bytes = history.push(change, sizes);
         self.plan.unwritten_bytes +=
             record_bytes + (key.len() + metadata.len() + INDEX_ENTRY_OVERHEAD_BYTES) as u64;
+        self.plan.unwritten_bytes += long_key_bytes(key);
         let entry =
             IndexEntry { key, id, is_live, was_live: previous.is_some(), payload: metadata };
         keys.insert(point.buffer_position, &entry);
@@ -262,7 +270,7 @@ impl Engine {
         if let Some(value_bytes) = old_value_bytes {
             *table_bytes -= table_record_bytes(key, value_bytes);
         }
-        self.plan.unwritten_bytes += record_bytes;
+        self.plan.unwritten_bytes += record_bytes + long_key_bytes(key);
         let entry = IndexEntry {
             key,
             id: ChangeId::default(),

@@ -135,3 +135,18 @@ fn a_search_for_changes_counts_an_unchanged_key_once() {
     };
     assert_eq!(engine.find_changes(&query).unwrap().unwrap().changes.len(), 2);
 }
+
+#[test]
+fn long_keys_count_with_the_branches_that_repeat_them() {
+    for key_bytes in [2000, 8000, 100_000] {
+        let (mut engine, mut revision) = (Engine::new(), 0);
+        for number in 0..300 {
+            let key = format!("{}{number:08}", "k".repeat(key_bytes));
+            write(&mut engine, &mut revision, key.as_bytes(), Some(b""));
+            engine.insert(key.as_bytes(), b"").unwrap();
+        }
+        let held: u64 = engine.publish().blobs().map(|blob| blob.stored_bytes()).sum();
+        let counted = engine.statistics().unwritten_bytes;
+        assert!(held < counted && counted < 3 * held, "{key_bytes}: {counted} for {held}");
+    }
+}
