@@ -11,15 +11,18 @@ use crate::node::StateAccess;
 
 /// With the pool's share, this gives a 1024th of the memory limit.
 const POOL_BYTES_PER_KEY_BYTE: usize = 448;
+/// The first 60 MiB of the limit do not count, because a busy member needs them anyway.
+const UNCOUNTED_BYTES: usize = 60 << 10;
 /// What the smallest memory limit allows.
-const ALWAYS_ALLOWED_BYTES: usize = 64 << 10;
+const ALWAYS_ALLOWED_BYTES: usize = 4 << 10;
 
 #[inline]
 pub(super) fn check_put(node: &impl StateAccess, put: &PutRequest) -> Result<(), Status> {
     if put.key.len() <= ALWAYS_ALLOWED_BYTES {
         return Ok(());
     }
-    let bytes_max = node.state().account.pool().capacity() / POOL_BYTES_PER_KEY_BYTE;
+    let share = node.state().account.pool().capacity() / POOL_BYTES_PER_KEY_BYTE;
+    let bytes_max = share.saturating_sub(UNCOUNTED_BYTES).max(ALWAYS_ALLOWED_BYTES);
     if put.key.len() <= bytes_max {
         return Ok(());
     }

@@ -211,10 +211,11 @@ async fn crowds_that_read_long_keys_or_hash_a_long_value_are_all_served() {
     let server = start();
     let mut client = Client::connect(&server.endpoint()).await;
     let key = |bytes: u64| put_request(&"k".repeat(bytes as usize), b"");
-    for bytes in [120_000, LIMIT / 1024] {
+    let bytes_max = (LIMIT - (60 << 20)) / 1024;
+    for bytes in bytes_max - 2..=bytes_max {
         client.put(key(bytes)).await.expect("a put");
     }
-    let refusal = client.put(key(LIMIT / 1024 + 1)).await.expect_err("a key that is too long");
+    let refusal = client.put(key(bytes_max + 1)).await.expect_err("a key that is too long");
     assert!(refusal.message().contains("raise --memory-limit"), "{refusal}");
     client.put(put_request("value", &incompressible(500_000))).await.expect("a put");
     client.put(put_request("later", b"")).await.expect("a put");
