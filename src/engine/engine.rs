@@ -18,11 +18,11 @@ use crate::sizes::EngineSizes;
 /// Approximate size of an index entry without its key and payload.
 const INDEX_ENTRY_OVERHEAD_BYTES: usize = 14;
 
-/// The further memory that a long key takes in an index. It fills a leaf, so the branches repeat it
-/// about twice, and a merge holds all three copies again.
+/// The further memory that a long key takes in an index: the branches repeat some keys, and a merge holds
+/// all of them again.
 #[inline]
 fn long_key_bytes(key: &[u8]) -> u64 {
-    5 * key.len().saturating_sub(1024) as u64
+    2 * key.len().saturating_sub(256) as u64
 }
 
 /// The store's only writer. It reads its own changes at once; readers see them after

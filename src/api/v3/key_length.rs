@@ -1,6 +1,6 @@
 //! Limits the length of the keys that are written.
 //!
-//! A branch of the index has at least two whole keys, so very long ones make a tall tree, and each merge
+//! A branch of the index has several whole keys, so very long ones make a tall tree, and each merge
 //! holds a node of each level. Only a small memory limit makes this stricter than the request's size.
 
 use urd_proto::etcdserverpb::request_op::Request;

@@ -12,7 +12,7 @@ use super::footer::{Footer, RunFormat, TreeFooter};
 use super::node::{BRANCH_BYTES, NodeBuilder, common_prefix_length};
 use super::{ChildPointer, IndexEntry};
 use crate::blob::PAGE_BYTES;
-use crate::blocks::{Salt, checksum_bytes_for};
+use crate::blocks::checksum_bytes_for;
 use crate::change::{ChangeId, encode_revision};
 use crate::map::prefetch_lines;
 
@@ -20,6 +20,10 @@ use crate::map::prefetch_lines;
 const PADDING_BYTES_MAX: usize = 256;
 /// A leaf's next entry is expected to be at most this much larger than the previous one.
 const ENTRY_MARGIN_BYTES: usize = 16;
+/// A node with long keys takes this many, so that the branches add a third to them and not twice as much.
+/// Format 4 has no such rule.
+const LONG_KEYS_MIN: usize = 4;
+const LONG_KEY_BYTES: usize = 1024;
 const PENDING_HASHES_MAX: usize = 128;
 
 /// Where a leaf that begins at `offset` should end: at the first page boundary that gives it at
@@ -58,16 +62,22 @@ impl Default for Level {
 struct NodeWriter {
     /// The offset of the next node.
     offset: usize,
-    salt: Option<Salt>,
+    format: RunFormat,
     /// The size without checksums at which a leaf at `offset` should end.
     leaf_target_bytes: usize,
 }
 
 impl NodeWriter {
-    fn at(offset: usize, salt: Option<Salt>) -> Self {
+    fn at(offset: usize, format: RunFormat) -> Self {
+        let salt = format.salt();
         let leaf_bytes = leaf_end(offset) - offset;
         let leaf_target_bytes = leaf_bytes - salt.map_or(0, |_| checksum_bytes_for(leaf_bytes));
-        Self { offset, salt, leaf_target_bytes }
+        Self { offset, format, leaf_target_bytes }
+    }
+
+    /// Whether a full node must take another cell after one with `key`.
+    fn needs_more_cells(&self, node: &NodeBuilder, key: &[u8]) -> bool {
+        key.len() > LONG_KEY_BYTES && node.len() < LONG_KEYS_MIN && self.format.has_older_tree()
     }
 }
 
@@ -116,7 +126,9 @@ impl TreeBuilder {
         // space.
         let next_entry_bytes =
             (node.bytes() - node_bytes_before + ENTRY_MARGIN_BYTES).min(PADDING_BYTES_MAX);
-        if node.bytes() + next_entry_bytes > writer.leaf_target_bytes {
+        if node.bytes() + next_entry_bytes > writer.leaf_target_bytes
+            && !writer.needs_more_cells(node, entry.key)
+        {
             node.pad(writer.leaf_target_bytes.max(node.bytes()));
             self.end_node(0, writer, out);
         }
@@ -154,9 +166,12 @@ impl TreeBuilder {
         let separator =
             IndexEntry { is_live: false, was_live: false, payload: &payload, ..first_entry };
         parent.node.push(&separator, None);
-        let node_bytes = current.node.finish(level > 0, writer.salt, writer.offset, out);
-        *writer = NodeWriter::at(writer.offset + node_bytes, writer.salt);
-        if parent.node.bytes() >= BRANCH_BYTES && parent.node.len() >= 2 {
+        let is_parent_full = parent.node.bytes() >= BRANCH_BYTES
+            && parent.node.len() >= 2
+            && !writer.needs_more_cells(&parent.node, separator.key);
+        let node_bytes = current.node.finish(level > 0, writer.format.salt(), writer.offset, out);
+        *writer = NodeWriter::at(writer.offset + node_bytes, writer.format);
+        if is_parent_full {
             RarePath::FullBranch.mark_test_coverage();
             self.end_node(level + 1, writer, out);
         }
@@ -212,7 +227,7 @@ impl RunBuilder {
         Self {
             newest: TreeBuilder::new(),
             older: TreeBuilder::new(),
-            writer: NodeWriter::at(0, format.salt()),
+            writer: NodeWriter::at(0, format),
             filter: vec![0; filter_bytes],
             pending_hashes: Vec::new(),
             footer,
@@ -252,7 +267,7 @@ impl RunBuilder {
     pub(super) fn finish(&mut self, out: &mut Vec<u8>) {
         self.footer.newest = self.newest.finish(&mut self.writer, out);
         self.footer.older = self.older.finish(&mut self.writer, out);
-        let NodeWriter { offset: nodes_end, salt, .. } = self.writer;
+        let (nodes_end, salt) = (self.writer.offset, self.format.salt());
         self.footer.nodes_end = nodes_end as u64;
         // Pad with zeros, so that the Bloom filter begins at a multiple of its block size.
         let filter_offset = nodes_end.next_multiple_of(filter::BLOCK_BYTES);

@@ -147,6 +147,8 @@ fn long_keys_count_with_the_branches_that_repeat_them() {
         }
         let held: u64 = engine.publish().blobs().map(|blob| blob.stored_bytes()).sum();
         let counted = engine.statistics().unwritten_bytes;
+        // The history has each key once, and each of the two indexes a third more.
+        assert!(held < 300 * 4 * key_bytes as u64, "{key_bytes}: {held}");
         assert!(held < counted && counted < 3 * held, "{key_bytes}: {counted} for {held}");
     }
 }
