@@ -242,7 +242,8 @@ async fn slow_uploads_delay_no_smaller_one() {
 /// window holds these clients back.
 #[test]
 fn paused_readers_hold_too_little_to_be_ended() {
-    const READERS: usize = 50;
+    // Each may hold two send buffers of 112 KiB, one of them partly sent, and the reaper begins at 12 MB.
+    const READERS: usize = 40;
     if only_urd(REASON) {
         return;
     }
