@@ -150,8 +150,8 @@ async fn an_empty_member_has_a_snapshot() {
 }
 
 /// The messages have etcd's form: the sizes of the blobs add up to the announced one, and the hash
-/// comes last.
-#[tokio::test]
+/// comes last. The client needs a thread of its own to cancel a call while the test waits.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn messages_have_the_remaining_size() {
     let urd = Server::start_fresh(Program::Subject);
     let mut client = Client::connect(&urd.endpoint()).await;
