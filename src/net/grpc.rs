@@ -58,6 +58,12 @@ impl Assembler {
             // Most bodies have one chunk, and a vector without spare capacity becomes `Bytes`
             // without an allocation.
             self.body.reserve_exact(chunk.len());
+        } else if self.frame_encoding.is_some()
+            && self.body.spare_capacity_mut().len() < chunk.len()
+        {
+            // Double the buffer, but not beyond the frame, which is all that is reserved.
+            let missing_bytes = self.expected_bytes(None).saturating_sub(self.body.len());
+            self.body.reserve_exact(missing_bytes.min(self.body.len()).max(chunk.len()));
         }
         self.body.extend_from_slice(chunk);
         self.check_body().inspect_err(|_| self.clear())

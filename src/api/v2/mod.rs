@@ -61,6 +61,7 @@ pub async fn serve<N: ApiNode>(
     if clean_path != path {
         return redirect_to(request, &clean_path, StatusCode::MOVED_PERMANENTLY).map(Body::Whole);
     }
+    drop(clean_path);
     if let Some(key) = below(&path, "/v2/keys") {
         let admitted = guard::admit(node, client, request, EndpointGroup::Keys).await;
         return keys::serve(node, client, request, key, admitted).await;

@@ -8,15 +8,19 @@ use bytes::Bytes;
 use http_body_util::BodyExt;
 use hyper::body::{Body as _, Incoming};
 use urd_memory::Account;
-use urd_rpc::arrival::Arrival;
+use urd_rpc::arrival::{Arrival, SMALL_REQUEST_BYTES};
 
 use crate::served::BodyFailure;
 
-/// Returns the body and its memory. `set_awaits_client` is told whether the body waits for the
+/// A key or value in the URI is unescaped, parsed and then copied like one in the body.
+const URI_COPIES: usize = 4;
+
+/// Returns the body, and the memory for it and for the URI. `set_awaits_client` is told whether the body waits for the
 /// client or for that memory.
 pub(super) async fn read_whole_body(
     mut body: Incoming,
     bytes_max: usize,
+    uri_bytes: usize,
     account: &Account,
     set_awaits_client: impl Fn(bool),
 ) -> Result<(Bytes, Arrival), BodyFailure> {
@@ -26,6 +30,12 @@ pub(super) async fn read_whole_body(
         return Err(discard(body, 0).await);
     }
     let mut arrival = Arrival::new(account);
+    if uri_bytes > SMALL_REQUEST_BYTES {
+        arrival.set_bytes(uri_bytes);
+        set_awaits_client(false);
+        let request_bytes = URI_COPIES * uri_bytes + announced.unwrap_or(bytes_max);
+        poll_fn(|context| arrival.poll_room(context, request_bytes, request_bytes)).await;
+    }
     let mut bytes = Vec::new();
     while !body.is_end_stream() {
         let next_frame = poll_fn(|context| {

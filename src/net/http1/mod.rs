@@ -221,7 +221,10 @@ impl<S: Service> Handler<'_, S> {
                     control.enter_phase(phase, connections.current_tick());
                 }
             };
-            let read = read_whole_body(body, bytes_max, &control.account, set_awaits_client).await;
+            let uri_bytes = head.uri.path_and_query().map_or(0, |it| it.as_str().len());
+            let read =
+                read_whole_body(body, bytes_max, uri_bytes, &control.account, set_awaits_client)
+                    .await;
             set_awaits_client(false);
             let admitted = read.and_then(|(bytes, arrival)| {
                 if is_for_gateway && is_long_wait(head.uri.path()) {

@@ -64,7 +64,7 @@ pub fn serve<S: Service>(
     async move {
         let handler = service_fn(|request: Request<_>| async {
             let (head, body) = request.into_parts();
-            let read = read_whole_body(body, message_bytes_max, &Arc::default(), drop).await;
+            let read = read_whole_body(body, message_bytes_max, 0, &Arc::default(), drop).await;
             let response = match read {
                 Ok((body, _)) => {
                     let request = Request::from_parts(head, body);
