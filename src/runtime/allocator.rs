@@ -15,11 +15,10 @@ const PURGE_DELAY: c_int = 15;
 const DELAY_MILLISECONDS: c_long = 10_000;
 /// That delay keeps about 100 MB, which the kernel cannot reclaim. Below this limit, it is too much.
 const AMPLE_MEMORY_BYTES: u64 = 1 << 30;
-const SHORT_DELAY_MILLISECONDS: c_long = 100;
-/// Below this limit, even what a burst of large requests frees within that time is too much.
-const SCARCE_MEMORY_BYTES: u64 = 256 << 20;
-/// Without any delay, page faults would triple the CPU time of a large response.
-const SHORTEST_DELAY_MILLISECONDS: c_long = 10;
+/// The smallest memory limit has no room even for what a burst of writes frees within milliseconds.
+const SCARCE_MEMORY_BYTES: u64 = 64 << 20;
+/// The delay grows with the limit, because without one, page faults triple the CPU time of a large response.
+const BYTES_PER_MILLISECOND: u64 = 6 << 20;
 
 // SAFETY: the signatures match `mimalloc.h`, and mimalloc checks that `option` is in range, so any
 // argument is safe.
@@ -33,10 +32,10 @@ unsafe extern "C" {
 /// Sets how long mimalloc keeps free memory before it returns it to the kernel.
 /// `MIMALLOC_PURGE_DELAY` overrides this.
 pub fn keep_free_memory(limit_bytes: u64) {
-    let delay = match limit_bytes {
-        ..SCARCE_MEMORY_BYTES => SHORTEST_DELAY_MILLISECONDS,
-        SCARCE_MEMORY_BYTES..AMPLE_MEMORY_BYTES => SHORT_DELAY_MILLISECONDS,
-        AMPLE_MEMORY_BYTES.. => DELAY_MILLISECONDS,
+    let delay = if limit_bytes >= AMPLE_MEMORY_BYTES {
+        DELAY_MILLISECONDS
+    } else {
+        (limit_bytes.saturating_sub(SCARCE_MEMORY_BYTES) / BYTES_PER_MILLISECOND) as c_long
     };
     mi_option_set_default(PURGE_DELAY, delay);
 }
@@ -50,11 +49,9 @@ mod tests {
     #[test]
     fn the_option_is_the_delay() {
         assert_eq!(mi_option_get(PURGE_DELAY), 1000);
-        keep_free_memory(96 << 20);
-        assert_eq!(mi_option_get(PURGE_DELAY), SHORTEST_DELAY_MILLISECONDS);
-        keep_free_memory(512 << 20);
-        assert_eq!(mi_option_get(PURGE_DELAY), SHORT_DELAY_MILLISECONDS);
-        keep_free_memory(u64::MAX);
-        assert_eq!(mi_option_get(PURGE_DELAY), DELAY_MILLISECONDS);
+        for (mebibytes, delay) in [(64, 0), (128, 10), (512, 74), (1024, DELAY_MILLISECONDS)] {
+            keep_free_memory(mebibytes << 20);
+            assert_eq!(mi_option_get(PURGE_DELAY), delay);
+        }
     }
 }
