@@ -197,7 +197,7 @@ async fn write_contents<D: Disk>(
     sizes: &EngineSizes,
     is_canceled: &AtomicBool,
 ) -> Result<OutputFile, EngineError> {
-    let EngineSizes { write_bytes, steps_per_cancel_check, .. } = *sizes;
+    let EngineSizes { write_bytes, sync_bytes, steps_per_cancel_check, .. } = *sizes;
     let io_error = EngineError::of(disk, "write", name);
     // Reserve the space first, so that a file that cannot fit fails before it takes the last free
     // space from the log.
@@ -228,10 +228,7 @@ async fn write_contents<D: Disk>(
         // `write_bytes` have accumulated.
         let pieces =
             pieces.take(steps_per_cancel_check).filter(|(_offset, bytes)| !bytes.is_empty());
-        // Sync whenever half of `write_bytes` is unsynced. Only the last piece can be shorter than
-        // that, so a write to the raft log never queues behind much more than one piece at the
-        // disk.
-        file.write_pieces(pieces, write_bytes / 2).await.map_err(&io_error)?;
+        file.write_pieces(pieces, sync_bytes).await.map_err(&io_error)?;
     }
     let output = Arc::into_inner(shared_output).expect("invariant: a write drops its pieces");
     let output = output.into_inner()?;

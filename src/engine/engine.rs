@@ -17,13 +17,8 @@ use crate::sizes::EngineSizes;
 
 /// Approximate size of an index entry without its key and payload.
 const INDEX_ENTRY_OVERHEAD_BYTES: usize = 14;
-
-/// The further memory that a long key takes in an index: the branches repeat some keys, and a merge holds
-/// all of them again.
-#[inline]
-fn long_key_bytes(key: &[u8]) -> u64 {
-    2 * key.len().saturating_sub(256) as u64
-}
+/// A merge in memory holds its inputs and its result.
+const INDEX_COPIES: u64 = 2;
 
 /// The store's only writer. It reads its own changes at once; readers see them after
 /// [`Engine::publish`].
@@ -176,9 +171,8 @@ impl Engine {
         );
         let HistoryChange { id, key, is_live, previous, metadata, .. } = *change;
         let record_bytes = history.push(change, sizes);
-        self.plan.unwritten_bytes +=
-            record_bytes + (key.len() + metadata.len() + INDEX_ENTRY_OVERHEAD_BYTES) as u64;
-        self.plan.unwritten_bytes += long_key_bytes(key);
+        let entry_bytes = (key.len() + metadata.len() + INDEX_ENTRY_OVERHEAD_BYTES) as u64;
+        self.plan.unwritten_bytes += record_bytes + INDEX_COPIES * entry_bytes;
         let entry =
             IndexEntry { key, id, is_live, was_live: previous.is_some(), payload: metadata };
         keys.insert(point.buffer_position, &entry);
@@ -270,7 +264,7 @@ impl Engine {
         if let Some(value_bytes) = old_value_bytes {
             *table_bytes -= table_record_bytes(key, value_bytes);
         }
-        self.plan.unwritten_bytes += record_bytes + long_key_bytes(key);
+        self.plan.unwritten_bytes += INDEX_COPIES * record_bytes;
         let entry = IndexEntry {
             key,
             id: ChangeId::default(),

@@ -42,8 +42,8 @@ pub struct EngineStatistics {
     pub tombstone_bytes: u64,
     /// About the most that merges and rewrites write at a time.
     pub copied_bytes_max: u64,
-    /// Bytes of changes in memory that wait for the next checkpoint. `flushing_bytes` counts those
-    /// that a checkpoint is writing.
+    /// Memory for the changes that wait for the next checkpoint, with room to merge them.
+    /// `flushing_bytes` counts those that a checkpoint is writing.
     pub unwritten_bytes: u64,
     pub flushing_bytes: u64,
     /// Bytes of changes that have left the memory, but are in no checkpoint yet.

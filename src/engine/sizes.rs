@@ -7,6 +7,8 @@ use crate::blob::PAGE_BYTES;
 /// Upper bound of the sizes of segments and writes. Offsets in a segment have 32 bits, and a
 /// segment in memory can reach a few times its threshold.
 const BYTES_MAX: usize = 256 << 20;
+/// A checkpoint, a rewrite, and in each index one merge for each of five sizes of runs.
+const JOBS_EXPECTED: u64 = 12;
 
 /// The thresholds at which the engine seals, merges, cuts and pauses. Tests make them small, to
 /// reach with little data the code that only large stores reach in production. Pass them to
@@ -43,9 +45,12 @@ pub struct EngineSizes {
     /// A compaction job also ends this long after its first wait for the I/O budget. Urgent jobs do
     /// not wait, so checkpoints cannot starve a compaction.
     pub compaction_wait: Duration,
-    /// Bytes of a new file that are written and flushed at a time, so that a raft log write never
-    /// queues behind more at the disk. A multiple of 4096, from 4096 bytes to 256 MiB.
+    /// Bytes of a new file that are written at a time. Each running job buffers up to twice as much.
+    /// A multiple of 4096, from 4096 bytes to 256 MiB.
     pub write_bytes: usize,
+    /// A new file is flushed once this much is unflushed, so that a raft log write does not queue
+    /// long at the disk.
+    pub sync_bytes: usize,
     /// Steps of writing a file between two checks whether its job was canceled. A step reads about
     /// 64 KiB at most. At least 1.
     pub steps_per_cancel_check: usize,
@@ -69,6 +74,7 @@ impl EngineSizes {
         // A huge page: the page cache can keep each write as one, which reduces TLB misses when the
         // file is read.
         write_bytes: 2 << 20,
+        sync_bytes: 1 << 20,
         steps_per_cancel_check: 512,
         load_bytes: 24 << 20,
     };
@@ -83,9 +89,17 @@ impl EngineSizes {
         file_segment_bytes: 16 << 10,
         compaction_changes: 40,
         write_bytes: PAGE_BYTES,
+        sync_bytes: PAGE_BYTES / 2,
         steps_per_cancel_check: 2,
         ..Self::PRODUCTION
     };
+
+    /// The default sizes, with buffers that let all jobs together fit into `job_bytes`.
+    pub fn for_job_memory(job_bytes: u64) -> Self {
+        let buffer_bytes = (job_bytes / JOBS_EXPECTED / 2).max(PAGE_BYTES as u64);
+        let write_bytes = Self::PRODUCTION.write_bytes.min(1 << buffer_bytes.ilog2());
+        Self { write_bytes, ..Self::PRODUCTION }
+    }
 
     /// Panics if a size is outside the bounds that its field documents.
     pub(crate) fn assert_valid(&self) {

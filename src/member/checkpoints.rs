@@ -26,6 +26,8 @@ const OBSOLETE_INTERVAL: Duration = Duration::from_secs(5);
 /// Proposals are throttled when the changes in memory exceed this multiple of the size that
 /// triggers a checkpoint.
 const THROTTLE_FACTOR: f64 = 2.5;
+/// A key is in its entry and in the history. The index and the list of its lease each count it twice.
+const COPIES_OF_ENTRY: u64 = 6;
 /// Jobs become urgent at this fraction of the limits at which proposals are throttled.
 const URGENT_RATIO: f64 = 0.7;
 /// The longest pause between throttled proposals, reached when unwritten changes or sorted runs are
@@ -112,10 +114,11 @@ impl Checkpoints {
         (excess > 0.0).then(|| THROTTLE_PAUSE_MAX.mul_f64(excess.min(1.0)))
     }
 
-    /// Whether the unwritten changes take twice the memory at which proposals are throttled. No
-    /// further entry may add to them.
-    pub(super) fn is_memory_full(&self, sizes: &EngineStatistics) -> bool {
-        self.memory_to_limit_ratio(sizes) >= 2.0
+    /// Whether the unwritten changes, with those that `entry_bytes` of entries will add, take twice
+    /// the memory at which proposals are throttled. No further entry may add to them.
+    pub(super) fn is_memory_full(&self, sizes: &EngineStatistics, entry_bytes: usize) -> bool {
+        let unwritten_bytes = sizes.unwritten_bytes + COPIES_OF_ENTRY * entry_bytes as u64;
+        self.memory_to_limit_ratio(&EngineStatistics { unwritten_bytes, ..*sizes }) >= 2.0
     }
 
     /// Whether a deletion or another entry of unbounded size must wait for memory. The limit is a
@@ -216,10 +219,12 @@ mod tests {
         let limits_at = |unwritten_bytes, flushing_bytes| {
             let sizes =
                 EngineStatistics { unwritten_bytes, flushing_bytes, ..EngineStatistics::default() };
-            (checkpoints.throttle_pause(&sizes), checkpoints.is_memory_full(&sizes))
+            (checkpoints.throttle_pause(&sizes), checkpoints.is_memory_full(&sizes, 0))
         };
         assert_eq!(limits_at(150, 100), (None, false));
         assert_eq!(limits_at(275, 100), (Some(THROTTLE_PAUSE_MAX / 2), false));
         assert_eq!(limits_at(400, 100), (Some(THROTTLE_PAUSE_MAX), true));
+        let sizes = EngineStatistics { unwritten_bytes: 100, ..EngineStatistics::default() };
+        assert_eq!([66, 67].map(|bytes| checkpoints.is_memory_full(&sizes, bytes)), [false, true]);
     }
 }

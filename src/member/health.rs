@@ -30,8 +30,8 @@ const TOLERATED_STALL_TIMEOUTS: u32 = 5;
 pub(super) struct Health {
     pub(super) condition: Condition,
     pub(super) serving: ServingState,
-    /// Since when the changes in memory have been at their limit.
-    memory_full_since: Option<Instant>,
+    /// Since when the changes in memory have been at their limit, and the last checkpoint by then.
+    memory_full_since: Option<(Instant, u64)>,
     /// The limit has held for an election timeout, so the checkpoints do not merely lag.
     pub(super) is_out_of_memory: bool,
     /// A fault of this member has delayed its clients, and is not over.
@@ -63,7 +63,8 @@ impl Health {
         driver: &mut MemberDriver<W::Disk>,
         upkeep: &MemberUpkeep<W::Disk>,
     ) {
-        self.observe_memory(world.now(), settings, upkeep.is_memory_full(driver));
+        let checkpoint = upkeep.is_memory_full(driver).then(|| driver.statistics().checkpoint);
+        self.observe_memory(world.now(), settings, checkpoint);
         let survey = survey_peers(world, settings, driver.members());
         self.has_serving_peer =
             survey.reached.values().filter_map(|peer| peer.condition).any(|it| it.is_serving);
@@ -167,12 +168,16 @@ impl Health {
         }
     }
 
-    fn observe_memory(&mut self, now: Instant, settings: &MemberSettings, is_full: bool) {
-        self.memory_full_since = if is_full { self.memory_full_since.or(Some(now)) } else { None };
+    /// `full_after` is the number of the last checkpoint, if memory is full.
+    fn observe_memory(&mut self, now: Instant, settings: &MemberSettings, full_after: Option<u64>) {
+        // Heavy writes may fill the memory again right after each checkpoint.
+        let unchanged = self.memory_full_since.filter(|(_, number)| Some(*number) == full_after);
+        self.memory_full_since = unchanged.or(full_after.map(|number| (now, number)));
         let was_out_of_memory = self.is_out_of_memory;
         // A shorter time only means that checkpoints lag.
-        self.is_out_of_memory =
-            self.memory_full_since.is_some_and(|since| now >= since + settings.election_timeout);
+        self.is_out_of_memory = self
+            .memory_full_since
+            .is_some_and(|(since, _)| now >= since + settings.election_timeout);
         if self.is_out_of_memory && !was_out_of_memory {
             tracing::error!(
                 "the changes in memory have reached their limit, and no checkpoint completes: this member rejects writes; check \

@@ -125,7 +125,12 @@ impl<W: World> Member<W> {
         self.stall_policy.decide_running_ahead(now, &self.driver);
         self.apply_deadline = now + APPLY_TIME_PER_PASS;
         self.driver.apply_budget().begin_pass(self.settings.bounds.apply_work);
-        self.drive_raft(results)
+        let applied_before = self.driver.applied();
+        self.drive_raft(results)?;
+        // Entries that waited for these to be applied may have room now.
+        next_pass.is_now |=
+            self.peer_events.defers_entries() && self.driver.applied() > applied_before;
+        Ok(())
     }
 
     /// Queues the expiry of leases and of the v2 API's nodes, and proposes membership changes. A

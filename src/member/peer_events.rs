@@ -93,9 +93,10 @@ impl PeerEvents {
                 // even if memory is full: the leader serves no reads before its first entry is
                 // committed.
                 let has_requests = message.entries.iter().any(|entry| !entry.context.is_empty());
-                let awaits_checkpoint = has_requests
-                    && (upkeep.is_memory_full(driver) || upkeep.space.holds_back_writes());
-                if has_space && !is_pass_full && !driver.is_apply_lagging() && !awaits_checkpoint {
+                let must_wait = has_requests
+                    && (!upkeep.has_memory_for_entry(driver, self.appended_bytes)
+                        || upkeep.space.holds_back_writes());
+                if has_space && !is_pass_full && !must_wait {
                     self.appended_entries = pass_entries;
                     self.appended_bytes = pass_bytes;
                     return Some(event);

@@ -160,11 +160,11 @@ impl Proposals {
         {
             return ProposalAttempt::Postponed;
         }
-        // While memory is full, batches wait for a checkpoint to free it, unless the disk is full
-        // too.
+        // Batches wait for memory, unless only a checkpoint can free it and the disk is full.
         let is_memory_full = upkeep.is_memory_full(driver);
         RarePath::MemoryFull.mark_test_coverage_if(is_memory_full);
-        if is_memory_full && !upkeep.space.is_full() {
+        let is_hopeless = is_memory_full && upkeep.space.is_full();
+        if !is_hopeless && !log_waits_for_space && !upkeep.has_memory_for_entry(driver, 0) {
             return ProposalAttempt::Postponed;
         }
         let is_outdated = |queued: &QueuedBatch| {

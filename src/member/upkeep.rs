@@ -72,7 +72,17 @@ impl<D: Disk> MemberUpkeep<D> {
 
     /// Whether the member must take no further writes until a checkpoint has freed memory.
     pub(super) fn is_memory_full(&self, driver: &MemberDriver<impl Disk>) -> bool {
-        self.checkpoints.is_memory_full(&driver.statistics())
+        self.checkpoints.is_memory_full(&driver.statistics(), 0)
+    }
+
+    /// Whether memory is left after all accepted entries, and `further_bytes` of them, are applied.
+    pub(super) fn has_memory_for_entry(
+        &self,
+        driver: &MemberDriver<impl Disk>,
+        further_bytes: usize,
+    ) -> bool {
+        let entry_bytes = driver.accepted_bytes() + further_bytes;
+        !self.checkpoints.is_memory_full(&driver.statistics(), entry_bytes)
     }
 
     /// Keeps entries of unbounded size from adding to the changes in memory faster than they are

@@ -9,6 +9,8 @@ pub struct MemoryPlan {
     pub pool: u64,
     /// The store's changes that no checkpoint has written yet.
     pub store_changes: u64,
+    /// The buffers of checkpoints and merges.
+    pub store_jobs: u64,
     /// Applied entries that the leader keeps for lagging members.
     pub log_window: u64,
     /// The timers of leases.
@@ -28,16 +30,27 @@ impl MemoryPlan {
             limit,
             pool: sixty_fourths(28),
             store_changes: sixty_fourths(14),
+            store_jobs: sixty_fourths(3),
             log_window: sixty_fourths(2),
             leases: sixty_fourths(4),
             audit_queue: sixty_fourths(2),
             tokens: sixty_fourths(2),
-            shards: sixty_fourths(12),
+            shards: sixty_fourths(9),
         };
         // Without `..`, a new part cannot be left out of the sum.
-        let Self { limit, pool, store_changes, log_window, leases, audit_queue, tokens, shards } =
-            plan;
-        let sum = pool + store_changes + log_window + leases + audit_queue + tokens + shards;
+        let Self {
+            limit,
+            pool,
+            store_changes,
+            store_jobs,
+            log_window,
+            leases,
+            audit_queue,
+            tokens,
+            shards,
+        } = plan;
+        let store = store_changes + store_jobs;
+        let sum = pool + store + log_window + leases + audit_queue + tokens + shards;
         assert!(sum <= limit, "invariant: the parts fit into the memory limit");
         plan
     }

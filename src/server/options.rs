@@ -169,6 +169,6 @@ fn start_monitors(
     Ok(CallMonitors { audit, tracer, slow: Arc::new(slow), v2_tally: Arc::default() })
 }
 
-fn memory_plan(config: &Config) -> MemoryPlan {
+pub(crate) fn memory_plan(config: &Config) -> MemoryPlan {
     MemoryPlan::of(memory_limit::of(config.memory_limit))
 }

@@ -9,8 +9,6 @@ use super::work::{CHECK_COST, COMPARED_KEY_COST, DELETED_KEY_COST, OPERATION_COS
 
 /// The estimate for a request whose work depends on the stored data.
 const UNBOUNDED_WORK: usize = usize::MAX / 2;
-/// The changes of a batch with more [`long_key_bytes`] are far larger than the batch.
-const LONG_KEY_BYTES_MAX: usize = 32 << 10;
 
 impl Batch {
     /// An upper bound on the work of this batch, whatever the store contains. Half of `usize::MAX`
@@ -22,29 +20,6 @@ impl Batch {
     /// Whether the batch's size says nothing about its work, or about the size of its changes.
     pub fn is_unbounded(&self) -> bool {
         self.work_max() == UNBOUNDED_WORK
-            || self.commands().iter().map(long_key_bytes).sum::<usize>() > LONG_KEY_BYTES_MAX
-    }
-}
-
-/// The bytes by which the written keys exceed the usual length. The store holds them many times.
-fn long_key_bytes(command: &Command) -> usize {
-    const USUAL_BYTES: usize = 256;
-    fn of_txn(txn: &TxnRequest) -> usize {
-        let requests = txn.success.iter().chain(&txn.failure).filter_map(|it| it.request.as_ref());
-        let of_request = |request: &Request| match request {
-            Request::RequestPut(put) => put.key.len().saturating_sub(USUAL_BYTES),
-            Request::RequestTxn(nested) => of_txn(nested),
-            Request::RequestRange(_) | Request::RequestDeleteRange(_) => 0,
-        };
-        requests.map(of_request).sum()
-    }
-    match command {
-        Command::Put(put) | Command::CompressedPut(put) => {
-            put.key.len().saturating_sub(USUAL_BYTES)
-        }
-        Command::Txn(txn) | Command::CompressedTxn(txn) => of_txn(txn),
-        Command::V2(request) => request.path.len().saturating_sub(USUAL_BYTES),
-        _ => 0,
     }
 }
 

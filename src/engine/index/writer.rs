@@ -121,6 +121,7 @@ impl Index {
         let run = Run::in_memory(unwrap_heap_read(Merge::at_once(
             &self.runs[first_merged_now..],
             self.buffer_as_leaf(),
+            buffer_run_bytes,
             compacted_before,
         )));
         self.runs.truncate(first_merged_now);
@@ -136,9 +137,7 @@ impl Index {
                 has_filter,
                 RunFormat::Memory,
             );
-            merges
-                .unfinished
-                .push((merge, Vec::with_capacity((bytes_to_merge + buffer_run_bytes) as usize)));
+            merges.unfinished.push((merge, Merge::buffer_for(bytes_to_merge + buffer_run_bytes)));
         }
     }
 

@@ -61,17 +61,24 @@ impl Merge {
     /// Takes all steps of a background job whose inputs and result are in memory.
     pub(crate) fn run_in_memory(&mut self) -> Run {
         let mut pace = JobPace::start();
-        let mut out = Vec::with_capacity(total_bytes(&self.inputs) as usize);
+        let mut out = Self::buffer_for(total_bytes(&self.inputs));
         while !unwrap_heap_read(self.step(STEP_BYTES, &mut out)) {
             pace.pause();
         }
         Run::in_memory(out)
     }
 
+    /// A buffer that holds the result of merging `input_bytes` without growing, which would double it.
+    /// Branches add up to a third.
+    pub(crate) fn buffer_for(input_bytes: u64) -> Vec<u8> {
+        Vec::with_capacity(input_bytes as usize / 3 * 4)
+    }
+
     /// Merges `runs` and the newer entries of `leaf` in one step, and returns the new run.
     pub(crate) fn at_once(
         runs: &[Arc<Run>],
         leaf: RunNode<'_>,
+        leaf_bytes: u64,
         compacted_before: Revision,
     ) -> Checked<Vec<u8>> {
         let mut cursors = trees_of(runs)
@@ -83,8 +90,7 @@ impl Merge {
         let format = RunFormat::Memory;
         let entry_count = first_tree_entries_max(runs, format) + leaf.len() as u64;
         let mut builder = RunBuilder::new(filter::bytes_for(entry_count), compacted_before, format);
-        // The capacity is only an estimate.
-        let mut out = Vec::with_capacity(total_bytes(runs) as usize + 64 * leaf.len() + 256);
+        let mut out = Self::buffer_for(total_bytes(runs) + leaf_bytes);
         merge(&mut RunQueue::new(cursors), compacted_before, usize::MAX, &mut builder, &mut out)?;
         Ok(out)
     }

@@ -361,6 +361,7 @@ fn the_data_do_not_depend_on_the_sizes() {
         compaction_changes: 1,
         compaction_wait: Duration::MAX,
         write_bytes: 4096,
+        sync_bytes: 0,
         steps_per_cancel_check: 1,
         load_bytes: 1,
     };

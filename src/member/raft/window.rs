@@ -25,8 +25,10 @@ pub(super) struct EntryWindow {
     /// An index before the window and the entries from it on, while raft-rs sends them.
     pub(super) from_disk: Option<(u64, Vec<Entry>)>,
     entries: VecDeque<Entry>,
-    /// Bytes of data in `entries`.
-    bytes: usize,
+    /// For each of `entries`, the value of `end_offset` before it was added.
+    offsets: VecDeque<usize>,
+    /// The sum of the data's lengths of all entries up to the last.
+    end_offset: usize,
     initial: RaftState,
     /// Index, term and members of the snapshot for followers that need entries from before the
     /// window: the newest published view.
@@ -49,8 +51,8 @@ impl EntryWindow {
         self.index_before_first = index.0;
         self.term_before_first = term.0;
         self.entries.clear();
+        self.offsets.clear();
         self.earlier_terms.clear();
-        self.bytes = 0;
     }
 
     /// Appends `entries`, and first drops any conflicting entries from the first new index on. Only
@@ -68,11 +70,12 @@ impl EntryWindow {
             "invariant: no gap before entry {}",
             first.index
         );
-        for replaced in self.entries.drain(kept_entries..) {
-            self.bytes -= replaced.data.len();
-        }
+        self.end_offset = self.offsets.get(kept_entries).copied().unwrap_or(self.end_offset);
+        self.entries.truncate(kept_entries);
+        self.offsets.truncate(kept_entries);
         for entry in entries {
-            self.bytes += entry.data.len();
+            self.offsets.push_back(self.end_offset);
+            self.end_offset += entry.data.len();
             self.entries.push_back(entry.clone());
         }
         self.assert_consecutive();
@@ -80,7 +83,7 @@ impl EntryWindow {
 
     /// Removes applied entries from the front while the window exceeds one of the limits.
     pub(super) fn shrink(&mut self, applied: Index, entries_max: usize, bytes_max: usize) {
-        while (self.entries.len() > entries_max || self.bytes > bytes_max)
+        while (self.entries.len() > entries_max || self.bytes() > bytes_max)
             && let Some(removed) = self.entries.pop_front_if(|front| front.index <= applied.0)
         {
             if self.earlier_terms.back().is_none_or(|(_, term)| *term != self.term_before_first) {
@@ -88,7 +91,7 @@ impl EntryWindow {
             }
             self.index_before_first = removed.index;
             self.term_before_first = removed.term;
-            self.bytes -= removed.data.len();
+            self.offsets.pop_front();
         }
         self.assert_consecutive();
     }
@@ -157,9 +160,14 @@ impl EntryWindow {
         Term(self.term_before_first)
     }
 
-    #[cfg(test)]
     pub(super) fn bytes(&self) -> usize {
-        self.bytes
+        self.bytes_after(Index(0))
+    }
+
+    /// The size of the data in the window's entries after `index`.
+    pub(super) fn bytes_after(&self, index: Index) -> usize {
+        let position = index.0.saturating_sub(self.index_before_first) as usize;
+        self.offsets.get(position).map_or(0, |offset| self.end_offset - offset)
     }
 
     pub(super) fn set_snapshot(&mut self, snapshot: SnapshotMetadata) {

@@ -143,3 +143,29 @@ fn a_replay_spills_too() {
     store.publish();
     assert_eq!((store.engine().live_keys(), store.check()), (0, Vec::new()));
 }
+
+#[test]
+fn writes_wait_for_the_memory_that_accepted_entries_will_take() {
+    const WRITES: usize = 40;
+    const KEY_BYTES: usize = 100_000;
+    const HEAP_BYTES: u64 = 400_000;
+    let mut node = filled(put_leased);
+    let bounds = &mut node.member.settings.bounds;
+    (bounds.heap_bytes, bounds.entry_bytes) = (HEAP_BYTES, KEY_BYTES);
+    node.member.upkeep.checkpoints = Checkpoints::new(u64::MAX, *bounds, 1);
+    node.world().holds_jobs.set(true);
+    node.world().holds_writes.set(true);
+    for number in 0..WRITES {
+        let key = format!("{}{number:08}", "k".repeat(KEY_BYTES)).into();
+        node.propose(&Command::Put(PutRequest { key, lease: 7, ..PutRequest::default() }));
+    }
+    node.world().holds_writes.set(false);
+    (0..20).for_each(|_| node.advance(Duration::from_millis(100)));
+    let held_bytes = memory_bytes(node.member.driver.statistics());
+    assert!((4 * HEAP_BYTES..6 * HEAP_BYTES).contains(&held_bytes), "{held_bytes}");
+    node.world().holds_jobs.set(false);
+    (0..100).for_each(|_| node.advance(Duration::from_millis(100)));
+    let responses = node.world().shard_responses.take();
+    let applied = responses.iter().filter(|it| matches!(it, ShardResponse::Applied { .. }));
+    assert_eq!(applied.count(), WRITES);
+}

@@ -3,10 +3,12 @@
 use std::path::Path;
 use std::time::Duration;
 
+use crate::options::memory_plan;
 use crate::tasks::archiving::ArchiveFeed;
 use futures_lite::future::block_on;
 use urd_base::limits;
 use urd_base::random;
+use urd_engine::EngineSizes;
 use urd_formats::archive::ArchiveQueue;
 use urd_member::raft::replay::{self, ApplyObserver};
 use urd_member::raft::{self, Driver};
@@ -56,6 +58,7 @@ impl OpenedData {
         let engine = urd_engine::open(&disk)
             .await
             .map_err(|source| RunError::OpenCheckpoint { directory: directory(), source })?;
+        let engine = engine.with_sizes(EngineSizes::for_job_memory(memory_plan(config).store_jobs));
         let has_checkpoint = engine.statistics().checkpoint > 0;
         let mut store = Store::open(engine)?;
         let (log, recovered) = match new_log {

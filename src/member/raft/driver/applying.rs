@@ -21,14 +21,9 @@ use super::node::MembershipStage;
 use super::state::{AppliedState, PreparedEntry};
 use super::{Driver, DriverOutput};
 
-/// While so many bytes of committed entries wait to be applied, a member takes no further entries
-/// from its peers.
-const UNAPPLIED_BYTES_MAX: usize = 64 << 20;
-
 /// Committed entries that are not applied.
 pub(crate) struct ApplyQueue {
     entries: VecDeque<Entry>,
-    bytes: usize,
     /// The decoded requests of the next entry to apply, kept while it is paused or waits for
     /// earlier entries to be published.
     paused_entry: Option<PreparedEntry>,
@@ -50,7 +45,6 @@ impl ApplyQueue {
     pub(super) fn new(last_term: Term, last_index: Index) -> Self {
         Self {
             entries: VecDeque::new(),
-            bytes: 0,
             paused_entry: None,
             prepared: BTreeMap::new(),
             last_allowed_index: Index(u64::MAX),
@@ -70,7 +64,6 @@ impl ApplyQueue {
     pub(super) fn extend(&mut self, mut entries: Vec<Entry>, applied: Index) {
         let last_queued = self.last_queued_or_applied(applied);
         entries.retain(|entry| entry.index > last_queued.0);
-        self.bytes += entries.iter().map(|entry| entry.data.len()).sum::<usize>();
         self.entries.extend(entries);
     }
 
@@ -78,7 +71,6 @@ impl ApplyQueue {
     pub(super) fn clear(&mut self) {
         self.entries.clear();
         self.prepared.clear();
-        self.bytes = 0;
         self.paused_entry = None;
         self.awaits_memory = false;
     }
@@ -253,11 +245,6 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         outcomes: Vec<CommandOutcome>,
         output: &mut DriverOutput<P, R>,
     ) -> Result<(), Fatal> {
-        self.apply_queue.bytes -= entry.data.len();
-        debug_assert!(
-            !self.apply_queue.entries.is_empty() || self.apply_queue.bytes == 0,
-            "invariant: an empty apply queue has no bytes"
-        );
         let proposal = self.pending_proposals.take(&entry.context);
         let of_former_terms = self.pending_proposals.end_former_terms(Term(entry.term));
         output.not_applied.extend(of_former_terms.not_applied);
@@ -303,8 +290,16 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         Ok(self.node.configure(self.state.store().members())?)
     }
 
-    pub(crate) fn is_apply_lagging(&self) -> bool {
-        self.apply_queue.bytes >= UNAPPLIED_BYTES_MAX
+    /// The size of the entries that this member has accepted and not applied. A follower counts only
+    /// the committed ones, because it may need further entries before it can apply the others.
+    pub(crate) fn accepted_bytes(&self) -> usize {
+        let (log, window) = (&self.node.raw.raft.raft_log, self.node.raw.store());
+        let unapplied_bytes = window.bytes_after(self.applied());
+        if self.node.leads() {
+            unapplied_bytes + log.unstable.entries_size
+        } else {
+            unapplied_bytes.saturating_sub(window.bytes_after(Index(log.committed)))
+        }
     }
 
     pub(crate) fn apply_budget(&mut self) -> &mut ApplyBudget {

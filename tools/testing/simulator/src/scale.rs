@@ -83,6 +83,7 @@ fn draw_engine(rng: &mut Rng) -> EngineSizes {
         compaction_changes: draw(rng, 1, most.compaction_changes),
         compaction_wait: most.compaction_wait,
         write_bytes: PAGE_BYTES * draw(rng, 1, most.write_bytes / PAGE_BYTES),
+        sync_bytes: draw(rng, 1, most.sync_bytes),
         steps_per_cancel_check: draw(rng, 1, most.steps_per_cancel_check),
         load_bytes: draw(rng, 1, most.load_bytes as usize) as u64,
     }
