@@ -14,7 +14,6 @@ use urd_base::error::Rejected;
 use urd_base::ids::Revision;
 use urd_base::limits;
 use urd_member::published::Published;
-use urd_memory::Grant;
 use urd_proto::etcdserverpb::{CompactionRequest, RangeRequest, RangeResponse, TxnRequest};
 use urd_rpc::encoded::Encoded;
 use urd_rpc::method::Method;
@@ -30,7 +29,7 @@ use urd_store::{
 
 use super::answers::answer_later;
 use super::key_length;
-use super::large::{self, ResponseOrigin};
+use super::large::{self, Begun, ResponseOrigin};
 use super::requests::{decode, decode_txn, decode_valid};
 use crate::node::{
     ApiMeasurement, DAMAGED, HostUpkeep, LogAccess, MaintenanceAccess, MeasuredRead, StateAccess,
@@ -323,38 +322,43 @@ fn continue_range_in_turn<N: Tasks>(
         // Large values overrun the slices. They are cheap to scan again, and costly to hold for
         // every waiting call.
         let is_small = encoded.payload_len() <= 2 * limits::RANGE_SLICE_BYTES;
-        let grant = is_small.then(|| account.try_spare(encoded.payload_len())).flatten();
-        // A sort that has to start again must not keep its first keys.
-        let partial_scan = grant.filter(|_| scan.held_bytes() == 0).map(|it| (scan, encoded, it));
+        let head = is_small.then(|| account.try_spare(encoded.payload_len())).flatten();
+        let grants = head.zip(account.try_spare(scan.held_bytes()));
+        let partial_scan =
+            grants.map(|(head, sorted)| (scan, encoded, Begun { head, sorted, start: None }));
         read_in_parts(&node, &published, request, partial_scan, reply);
     });
 }
 
 /// Sends a large `Range` response in parts. `partial_scan` is the scan so far, with the key-values
-/// that it has encoded and their grant. Pass `None` to scan from the start, which saves that memory while the
+/// that it has encoded and their grants. Pass `None` to scan from the start, which saves that memory while the
 /// request waits for its turn.
 fn read_in_parts<N: Tasks>(
     node: &Rc<N>,
     published: &Published,
     request: RangeRequest,
-    partial_scan: Option<(RangeScan, Encoded, Grant)>,
+    partial_scan: Option<(RangeScan, Encoded, Begun)>,
     reply: Box<dyn Reply>,
 ) {
-    let (read, head) = match partial_scan {
-        Some((scan, encoded, grant)) => {
-            (LargeRead::range(scan, encoded.into_payload()), Some(grant))
+    let from_start = || {
+        let scan = RangeScan::new(published.view.clone(), &request);
+        fail_if_damaged_or_rejected(&**node, scan).map(|scan| LargeRead::range(scan, Bytes::new()))
+    };
+    let prepared = match partial_scan {
+        Some((scan, encoded, begun)) => {
+            let read = LargeRead::range(scan, encoded.into_payload());
+            let start = read.sorts().then(from_start).transpose();
+            start.map(|start| (read, Some(Begun { start, ..begun })))
         }
-        None => match fail_if_damaged_or_rejected(
-            &**node,
-            RangeScan::new(published.view.clone(), &request),
-        ) {
-            Ok(scan) => (LargeRead::range(scan, Bytes::new()), None),
-            Err(status) => return reply.fail(status),
-        },
+        None => from_start().map(|read| (read, None)),
+    };
+    let (read, begun) = match prepared {
+        Ok(prepared) => prepared,
+        Err(status) => return reply.fail(status),
     };
     let header = node.header(published);
     let details = move || SlowCallDetails::of_range(&request, None);
-    large::answer(node, read, head, ResponseOrigin::Read, header, reply, details);
+    large::answer(node, read, begun, ResponseOrigin::Read, header, reply, details);
 }
 
 /// The fields of a `RangeResponse` that follow its keys.

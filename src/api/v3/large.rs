@@ -76,13 +76,22 @@ impl Unsent {
     }
 }
 
+/// What a range has done before it turned out to be large.
+pub(super) struct Begun {
+    /// For the key-values that it has encoded.
+    pub(super) head: Grant,
+    /// For the keys of its sort, until they are measured.
+    pub(super) sorted: Grant,
+    /// The same range from its start, in case its sort has to start again.
+    pub(super) start: Option<LargeRead>,
+}
+
 /// Measures the response to `read`, then sends it in parts. Fails if it exceeds
-/// [`limits::RESPONSE_BYTES_MAX`], or needs more memory than a call can get. `head` is the grant for
-/// the key-values that `read` has encoded already.
+/// [`limits::RESPONSE_BYTES_MAX`], or needs more memory than a call can get.
 pub(super) fn answer<N: Tasks>(
     node: &Rc<N>,
     read: LargeRead,
-    head: Option<Grant>,
+    begun: Option<Begun>,
     origin: ResponseOrigin,
     header: ResponseHeader,
     mut reply: Box<dyn Reply>,
@@ -92,9 +101,10 @@ pub(super) fn answer<N: Tasks>(
     let started_at = Instant::now();
     let account = reply.account();
     let work = reply.take_grant().unwrap_or_else(|| account.grant(Kind::Work));
-    let mut memory = MessageMemory { view: HeldView::new(&**node, &account), work, head };
+    let mut memory = MessageMemory { view: HeldView::new(&**node, &account), work, head: None };
     node.spawn_with(|node| async move {
-        let read = match Box::pin(measure(&*node, read, &mut memory, &*reply, &share)).await {
+        let read = match Box::pin(measure(&*node, read, begun, &mut memory, &*reply, &share)).await
+        {
             Ok(read) => read,
             Err(unsent) => {
                 // The client may retry with a smaller request at once.
@@ -128,12 +138,19 @@ fn needed_bytes(read: &LargeRead) -> usize {
 async fn measure<N: Tasks>(
     node: &N,
     mut read: LargeRead,
+    begun: Option<Begun>,
     memory: &mut MessageMemory,
     reply: &dyn Reply,
     share: &Share,
 ) -> Result<LargeRead, Unsent> {
-    let MessageMemory { view, work, .. } = memory;
-    let mut start = read.sorts().then(|| read.clone());
+    let MessageMemory { view, work, head } = memory;
+    let (mut start, mut sorted) = match begun {
+        Some(begun) => {
+            *head = Some(begun.head);
+            (begun.start, Some(begun.sorted))
+        }
+        None => (read.sorts().then(|| read.clone()), None),
+    };
     loop {
         node.state().turns.wait_for_turn(share).await;
         // This phase does not depend on the client, so it may go on without a grant for its view.
@@ -145,6 +162,7 @@ async fn measure<N: Tasks>(
         let is_measured;
         (read, is_measured) =
             node.run_store_step(with_owned_state(read, |read| read.measure(MEASURE_BYTES))).await;
+        drop(sorted.take());
         let needed = needed_bytes(&read);
         let unsent = match fail_if_damaged(node, is_measured) {
             Err(_) => Unsent::Damaged,
@@ -160,6 +178,7 @@ async fn measure<N: Tasks>(
                 if let Some(start) = start.take() {
                     drop_off_thread_if_large(node, std::mem::replace(&mut read, start), needed)
                         .await;
+                    *head = None;
                 }
                 let retry = work.resize_for_retry(needed_bytes(&read), needed);
                 match unless_cancelled(reply, view.wait_for_memory(node, &mut read, retry)).await {
