@@ -196,7 +196,7 @@ impl<'a> TableCursor<'a> {
 
     /// Skips the records before `key`.
     pub fn skip_to(&mut self, key: &[u8]) -> Checked<()> {
-        self.keys.queue.skip_to(key)
+        self.keys.queue.skip_to(key, self.keys.charging.portion)
     }
 
     /// The next key and value.

@@ -46,10 +46,18 @@ impl<'a> RunQueue<'a> {
         Ok(())
     }
 
-    /// Like `seek`, but moves only the cursors that are before `from`.
-    pub(crate) fn skip_to(&mut self, from: &[u8]) -> Checked<()> {
+    /// Like `seek`, but moves only the cursors that are before `from`. Merges would leave one of them in
+    /// memory and one in files, so the others are [charged](RunCursor::charge) in such `portion`s.
+    pub(crate) fn skip_to(&mut self, from: &[u8], portion: u64) -> Checked<()> {
+        let (mut has_moved_in_memory, mut has_moved_in_file) = (false, false);
         while let Some((_, cursor_index)) = self.sorted.pop_if(|(key, _)| *key < from) {
-            self.cursors[cursor_index].skip_to(from, ChangeId::MAX)?;
+            let cursor = &mut self.cursors[cursor_index];
+            let steps = cursor.skip_to(from, ChangeId::MAX)?;
+            let has_moved =
+                if cursor.is_in_file() { &mut has_moved_in_file } else { &mut has_moved_in_memory };
+            if std::mem::replace(has_moved, true) {
+                cursor.charge(steps, portion);
+            }
             self.enqueue(cursor_index, Direction::Ascending);
         }
         Ok(())

@@ -151,3 +151,22 @@ fn a_compaction_is_followed_by_a_merge_of_tables_with_many_removals() {
         assert_eq!(crate::run::total_entries(&engine.tables.runs), 25_000);
     }
 }
+
+#[test]
+fn lists_of_directories_come_to_skip_the_contents_of_each_once() {
+    let (mut engine, disk) = (Engine::new(), MemoryDisk::new(512));
+    let path = |directory: u32, name: &str| format!("{directory:04}{name}").into_bytes();
+    for number in 0..20_000 {
+        engine.insert(&path(number % 500, &format!("/{number}")), b"").unwrap();
+    }
+    engine.publish();
+    assert!(engine.tables.runs.len() > 3);
+    jobs_after_lists(&mut engine, &disk, |engine| {
+        let mut records = engine.cursor_in(b"0", b"1".to_vec()).unwrap();
+        for directory in 0..500 {
+            assert!(records.try_next().unwrap().unwrap().0.starts_with(&path(directory, "/")));
+            records.skip_to(&path(directory, "0")).unwrap();
+        }
+    });
+    assert!(engine.tables.runs.len() <= 2, "{}", engine.tables.runs.len());
+}
