@@ -3,6 +3,7 @@
 //! The checks have the same order and error causes as in etcd, so that clients see the same error
 //! texts.
 
+use std::collections::VecDeque;
 use std::task::{Poll, ready};
 
 use urd_base::version::{Feature, Version};
@@ -11,7 +12,7 @@ use urd_proto::keys::prefix_end;
 
 use super::error::{V2Error, V2ErrorCode};
 use super::event::{EventAction, EventNode, Outcome, V2Event};
-use super::get::{find, first_expiring};
+use super::get::{expiring_from, find};
 use super::history::{self, ValueUses};
 use super::keys;
 use super::meta::{Counts, OutcomeCounts, V2Meta};
@@ -28,6 +29,8 @@ const EXPIRATION_MIN: i64 = 946_684_800 * 1_000_000_000;
 /// A v2 directory's contents are removed in groups of this many nodes, which bounds the memory for
 /// their names.
 const REMOVED_PER_BATCH: usize = 256;
+/// So many expired nodes share one search of the table of expirations.
+const DUE_PER_BATCH: usize = 32;
 
 /// Path of a node that is stored beside v2's users and roles. Its value is [`AUTH_IS_ENABLED`]
 /// while v2's authentication is on.
@@ -44,6 +47,8 @@ pub(crate) struct V2Progress {
     last_removed: Vec<u8>,
     /// The key of the last expired node in the table of expirations. Only deleted ones precede it.
     last_expired: Vec<u8>,
+    /// The next nodes to expire, which were read together.
+    due_paths: VecDeque<V2Path>,
     outcome: Option<Box<Outcome>>,
     /// Number of `expire` events that the current expiry request has added.
     expire_events: u64,
@@ -105,6 +110,9 @@ impl V2Progress {
             if self.removed_nodes >= request.nodes_max {
                 return Poll::Ready(Ok(self.expire_events));
             }
+            let Some(path) = self.next_due_path(engine, request.cutoff)? else {
+                return Poll::Ready(Ok(self.expire_events));
+            };
             let mut writer = NodeWriter {
                 engine,
                 v2_meta,
@@ -113,13 +121,28 @@ impl V2Progress {
                 uses: ValueUses::default(),
                 pending_contents: &mut self.pending_contents,
             };
-            let Some(path) = writer.expire_first(&mut self.last_expired, request.history)? else {
-                return Poll::Ready(Ok(self.expire_events));
-            };
+            self.last_expired = writer.expire(&path, request.history)?;
+            if let Some(prefix) = &self.pending_contents {
+                self.due_paths.retain(|it| !keys::node(it.as_str()).starts_with(prefix));
+            }
             spend(work, work::DELETED_KEY_COST + path.as_str().len());
             self.removed_nodes += 1;
             self.expire_events += 1;
         }
+    }
+
+    /// The node that expires first, unless that is after `cutoff`.
+    fn next_due_path(&mut self, engine: &Engine, cutoff: i64) -> Checked<Option<V2Path>> {
+        if self.due_paths.is_empty() {
+            for node in expiring_from(engine, &self.last_expired)?.take(DUE_PER_BATCH) {
+                let node = node?;
+                if node.expiration > cutoff {
+                    break;
+                }
+                self.due_paths.push_back(V2Path::from_normalized(node.path));
+            }
+        }
+        Ok(self.due_paths.pop_front())
     }
 
     /// Removes the nodes below the directory that was just removed, if any.
@@ -443,8 +466,7 @@ impl NodeWriter<'_> {
         let key = keys::node(path.as_str());
         *self.pending_contents = existing.dir.then(|| keys::contents_prefix(&key));
         self.remove_expiration(path, existing);
-        let was_there = self.engine.remove(&key)?;
-        assert!(was_there, "invariant: {path} was found");
+        self.engine.remove_known(&key, existing.encode().len());
         let node = EventNode {
             key: path.as_str().to_owned(),
             dir: existing.dir,
@@ -469,24 +491,14 @@ impl NodeWriter<'_> {
         }
     }
 
-    /// Removes the node that expires first, and returns its path. `None` if no node has expired.
-    fn expire_first(
-        &mut self,
-        last_expired: &mut Vec<u8>,
-        events_max: u64,
-    ) -> Checked<Option<V2Path>> {
-        let expired =
-            first_expiring(self.engine, last_expired)?.filter(|node| node.expiration <= self.now);
-        let Some(expired) = expired else { return Ok(None) };
-        let path = V2Path::from_normalized(expired.path);
-        let existing = separate_damage(self.find(&path))?;
+    /// Removes an expired node, and returns the key that it had in the table of expirations.
+    fn expire(&mut self, path: &V2Path, events_max: u64) -> Checked<Vec<u8>> {
+        let existing = separate_damage(self.find(path))?;
         let existing = existing.unwrap_or_else(|error| panic!("invariant: it is there: {error}"));
-        *last_expired =
-            keys::expiring(expired.expiration, existing.created, &keys::node(path.as_str()));
-        let event = self.remove_node(EventAction::Expire, &path, &existing)?;
+        let event = self.remove_node(EventAction::Expire, path, &existing)?;
         let is_refresh = false;
         self.append_event(&event, is_refresh, events_max)?;
         self.v2_meta.counts.expired += 1;
-        Ok(Some(path))
+        Ok(existing.expiring_key(&keys::node(path.as_str())).expect("invariant: it has a TTL"))
     }
 }

@@ -40,15 +40,17 @@ pub(super) fn find(
     Err(V2Error::new(V2ErrorCode::KeyNotFound, path.as_str(), v2_index).into())
 }
 
-/// The v2 node that expires first, among those whose key in the table of expirations is at least
-/// `from`. `None` if no such node has a TTL.
-pub(super) fn first_expiring(
-    reader: &EngineReader,
+/// The v2 nodes with a TTL, the earliest first, from the key `from` of the table of expirations on.
+pub(super) fn expiring_from<'a>(
+    reader: &'a EngineReader,
     from: &[u8],
-) -> Checked<Option<keys::ExpiringNode>> {
+) -> Checked<impl Iterator<Item = Checked<keys::ExpiringNode>> + use<'a>> {
     let from = from.max(keys::EXPIRING_PREFIX);
     let mut records = reader.cursor_in(from, prefix_end(keys::EXPIRING_PREFIX).into())?;
-    Ok(records.try_next()?.and_then(|(key, _)| keys::parse_expiring_key(key)))
+    Ok(std::iter::from_fn(move || {
+        let record = records.try_next();
+        record.map(|record| record.and_then(|(key, _)| keys::parse_expiring_key(key))).transpose()
+    }))
 }
 
 /// Estimated memory of a node in a listing and in its JSON, without its key and value.
@@ -258,6 +260,6 @@ impl View {
     /// The earliest expiration of any v2 node, in nanoseconds of Unix time. `None` if no node has a
     /// TTL.
     pub fn v2_first_expiration(&self) -> Checked<Option<i64>> {
-        Ok(first_expiring(self.snapshot(), &[])?.map(|node| node.expiration))
+        Ok(expiring_from(self.snapshot(), &[])?.next().transpose()?.map(|node| node.expiration))
     }
 }

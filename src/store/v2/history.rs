@@ -139,8 +139,7 @@ pub(super) fn append_event(
     head.encode(&mut record).expect("invariant: a Vec grows as needed");
     body.encode(&mut record).expect("invariant: a Vec grows as needed");
     uses.encode(&mut record).expect("invariant: a Vec grows as needed");
-    let key = keys::history(event.index);
-    engine.insert(&key, &record)?;
+    engine.set_known(&keys::history(event.index), None, Some(&record));
     v2_meta.event_bytes = v2_meta.event_bytes.saturating_add(uses.event_bytes(&record));
     evict_old_events(engine, v2_meta, events_max.clamp(1, limits::V2_HISTORY_EVENTS_MAX))
 }
