@@ -18,6 +18,9 @@ use crate::world::PeerEvent;
 /// Bytes of entries from other members that one pass handles. A single larger entry is handled
 /// alone.
 const STEP_BYTES_PER_PASS: usize = 8 << 20;
+/// The clients of a dropped proposal time out, so this many times more of those may wait than of appends.
+/// That covers all requests of followers with the same memory limit.
+const PROPOSALS_FACTOR: usize = 4;
 
 /// Events from other members that `Member::pass` has not handled yet.
 #[derive(Default)]
@@ -57,7 +60,7 @@ impl PeerEvents {
     }
 
     /// The next event that this pass may handle. The caller handles each before the next call,
-    /// until `None`. Beyond `deferred_bytes_max`, appends are dropped.
+    /// until `None`. Beyond `deferred_bytes_max`, appends are dropped, and later proposals.
     pub(super) fn next_to_handle(
         &mut self,
         driver: &MemberDriver<impl Disk>,
@@ -77,6 +80,7 @@ impl PeerEvents {
                 return Some(event);
             }
             let message_bytes = entry_bytes(message);
+            let mut without_entries = None;
             if self.deferred.is_empty() {
                 let pass_bytes = self.appended_bytes + message_bytes;
                 let pass_entries = self.appended_entries + message.entries.len();
@@ -93,18 +97,29 @@ impl PeerEvents {
                 // even if memory is full: the leader serves no reads before its first entry is
                 // committed.
                 let has_requests = message.entries.iter().any(|entry| !entry.context.is_empty());
+                let awaits_commit = is_append && driver.awaits_commit(message);
+                let accepted_bytes = driver.accepted_bytes(awaits_commit);
                 let must_wait = has_requests
-                    && (!upkeep.has_memory_for_entry(driver, self.appended_bytes)
+                    && (!upkeep.has_memory_after(driver, accepted_bytes + self.appended_bytes)
                         || upkeep.space.holds_back_writes());
                 if has_space && !is_pass_full && !must_wait {
                     self.appended_entries = pass_entries;
                     self.appended_bytes = pass_bytes;
                     return Some(event);
                 }
+                if must_wait && awaits_commit {
+                    // Take the commit index now, and repeat an acknowledgement that may have been lost.
+                    without_entries =
+                        Some(Message { entries: Default::default(), ..message.clone() });
+                }
             }
-            if !is_append || self.deferred_bytes < deferred_bytes_max {
+            let factor = if is_append { 1 } else { PROPOSALS_FACTOR };
+            if self.deferred_bytes < deferred_bytes_max.saturating_mul(factor) {
                 self.deferred_bytes += size_of::<PeerEvent>() + message_bytes;
                 self.deferred.push_back(event);
+            }
+            if let Some(message) = without_entries {
+                return Some(PeerEvent::Message(message));
             }
         }
         // The next pass sees these messages again, after `begin_pass` has reset the counts.

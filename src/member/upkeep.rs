@@ -75,13 +75,12 @@ impl<D: Disk> MemberUpkeep<D> {
         self.checkpoints.is_memory_full(&driver.statistics(), 0)
     }
 
-    /// Whether memory is left after all accepted entries, and `further_bytes` of them, are applied.
-    pub(super) fn has_memory_for_entry(
+    /// Whether memory is left after `entry_bytes` of accepted entries are applied.
+    pub(super) fn has_memory_after(
         &self,
         driver: &MemberDriver<impl Disk>,
-        further_bytes: usize,
+        entry_bytes: usize,
     ) -> bool {
-        let entry_bytes = driver.accepted_bytes() + further_bytes;
         !self.checkpoints.is_memory_full(&driver.statistics(), entry_bytes)
     }
 

@@ -13,6 +13,8 @@ pub struct MemoryPlan {
     pub store_jobs: u64,
     /// Applied entries that the leader keeps for lagging members.
     pub log_window: u64,
+    /// Messages that wait to be sent to a member. The queues of several members mostly share their entries.
+    pub peer_queue: u64,
     /// The timers of leases.
     pub leases: u64,
     /// Lines that wait to be written to the audit log.
@@ -32,10 +34,11 @@ impl MemoryPlan {
             store_changes: sixty_fourths(14),
             store_jobs: sixty_fourths(3),
             log_window: sixty_fourths(2),
+            peer_queue: sixty_fourths(4),
             leases: sixty_fourths(4),
             audit_queue: sixty_fourths(2),
             tokens: sixty_fourths(2),
-            shards: sixty_fourths(9),
+            shards: sixty_fourths(5),
         };
         // Without `..`, a new part cannot be left out of the sum.
         let Self {
@@ -44,13 +47,14 @@ impl MemoryPlan {
             store_changes,
             store_jobs,
             log_window,
+            peer_queue,
             leases,
             audit_queue,
             tokens,
             shards,
         } = plan;
         let store = store_changes + store_jobs;
-        let sum = pool + store + log_window + leases + audit_queue + tokens + shards;
+        let sum = pool + store + log_window + peer_queue + leases + audit_queue + tokens + shards;
         assert!(sum <= limit, "invariant: the parts fit into the memory limit");
         plan
     }

@@ -112,7 +112,7 @@ pub fn raft_options(config: &Config, member: MemberId) -> Result<raft::DriverOpt
             entries: config.snapshot_catchup_entries,
             log_bytes: config.snapshot_catchup_bytes,
         },
-        flow: raft::Flow::default(),
+        flow: raft::Flow::for_queue(memory_plan(config).peer_queue),
     })
 }
 

@@ -35,7 +35,7 @@ use crate::slices;
 const TIMEOUT_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 const READ_THREADS: usize = 8;
 /// A step of a long read allocates a few megabytes, and the allocator keeps them for its thread.
-const BYTES_PER_SCAN_THREAD: u64 = 12 << 20;
+const BYTES_PER_SCAN_THREAD: u64 = 6 << 20;
 
 pub struct ServerHost {
     /// The shard's number.

@@ -56,6 +56,8 @@ pub struct Flow {
     pub message_bytes: u64,
     /// How many appends a follower may leave unacknowledged.
     pub appends_in_flight: usize,
+    /// How many of them may come from the log on disk. Unlike the others, each takes memory of its own.
+    pub appends_from_disk: usize,
     /// Limits the committed entries in one `Ready`.
     pub apply_bytes: u64,
 }
@@ -65,8 +67,19 @@ impl Default for Flow {
         Self {
             message_bytes: limits::BATCH_BYTES as u64,
             appends_in_flight: APPENDS_IN_FLIGHT,
+            appends_from_disk: APPENDS_IN_FLIGHT / 4,
             apply_bytes: APPLY_BYTES_PER_READY as u64,
         }
+    }
+}
+
+impl Flow {
+    /// The default limits, lowered until the appends from disk fit into a queue of `bytes`.
+    pub fn for_queue(bytes: u64) -> Self {
+        let flow = Self::default();
+        // One long entry may exceed `message_bytes`.
+        let fitting = (bytes / (2 * flow.message_bytes)).clamp(1, flow.appends_from_disk as u64);
+        Self { appends_from_disk: fitting as usize, ..flow }
     }
 }
 

@@ -169,3 +169,37 @@ fn writes_wait_for_the_memory_that_accepted_entries_will_take() {
     let applied = responses.iter().filter(|it| matches!(it, ShardResponse::Applied { .. }));
     assert_eq!(applied.count(), WRITES);
 }
+
+#[test]
+fn small_followers_hold_few_uncommitted_entries_and_go_on_after_lost_acknowledgements() {
+    const WRITES: i64 = 20;
+    const VALUE_BYTES: usize = 5000;
+    let mut nodes = led_by_1();
+    for node in &mut nodes[1..] {
+        let bounds = &mut node.member.settings.bounds;
+        bounds.heap_bytes = HEAP_BYTES;
+        node.member.upkeep.checkpoints = Checkpoints::new(u64::MAX, *bounds, 1);
+    }
+    let last_index = nodes[0].member.driver.node().last_index();
+    for _ in 0..WRITES {
+        let value = vec![7; VALUE_BYTES].into();
+        nodes[0].propose(&Command::Put(PutRequest {
+            key: "a".into(),
+            value,
+            ..Default::default()
+        }));
+    }
+    for message in nodes[0].world().messages.take() {
+        nodes[message.to as usize - 1].receive(MemberEvent::Peer(PeerEvent::Message(message)));
+    }
+    for node in &nodes[1..] {
+        assert_eq!(node.member.driver.node().last_index().0 - last_index.0, 3);
+        node.world().messages.take();
+    }
+    for _ in 0..50 {
+        nodes[0].member.tick();
+        nodes.iter_mut().for_each(|node| node.advance(ELECTION_TIMEOUT / 10));
+        deliver(&mut nodes);
+    }
+    assert_eq!(nodes.each_ref().map(revision), [Revision(1 + WRITES); 3]);
+}

@@ -280,12 +280,14 @@ impl LogExecutor {
         driver: &ServerDriver,
     ) -> (Rc<PeerTransport>, Vec<Task<()>>) {
         let own_id = self.shared.identity.member;
-        let options = peer_port::transport_options(
+        let mut options = peer_port::transport_options(
             &self.prepared.config,
             self.shared.identity,
             self.raft_options.start_id,
             &self.prepared.peer_certificate,
         );
+        let planned_bytes = self.shared.memory_plan.peer_queue as usize;
+        options.queue_bytes_max = options.queue_bytes_max.min(planned_bytes);
         let rejoins = Rc::clone(&service.rejoins);
         let roster = Rc::clone(&service.roster);
         let transport =

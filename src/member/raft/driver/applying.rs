@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::task::Poll;
 
-use raft::eraftpb::Entry;
+use raft::eraftpb::{Entry, Message};
 use urd_base::coverage::RarePath;
 use urd_base::ids::{Index, MemberId, Term};
 use urd_store::{CommandOutcome, Store};
@@ -290,16 +290,26 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         Ok(self.node.configure(self.state.store().members())?)
     }
 
-    /// The size of the entries that this member has accepted and not applied. A follower counts only
-    /// the committed ones, because it may need further entries before it can apply the others.
-    pub(crate) fn accepted_bytes(&self) -> usize {
+    /// The size of the entries that this member has accepted, and will apply without accepting more.
+    /// On a follower these are the committed ones, or all if it [awaits their commit](Self::awaits_commit).
+    pub(crate) fn accepted_bytes(&self, awaits_commit: bool) -> usize {
         let (log, window) = (&self.node.raw.raft.raft_log, self.node.raw.store());
         let unapplied_bytes = window.bytes_after(self.applied());
         if self.node.leads() {
             unapplied_bytes + log.unstable.entries_size
+        } else if awaits_commit {
+            unapplied_bytes
         } else {
             unapplied_bytes.saturating_sub(window.bytes_after(Index(log.committed)))
         }
+    }
+
+    /// Whether `append` follows uncommitted entries that its leader can commit without it. That needs the
+    /// last of them to be of the leader's term.
+    pub(crate) fn awaits_commit(&self, append: &Message) -> bool {
+        let log = &self.node.raw.raft.raft_log;
+        (append.index, append.term) == (log.last_index(), log.last_term())
+            && log.committed < log.last_index()
     }
 
     pub(crate) fn apply_budget(&mut self) -> &mut ApplyBudget {

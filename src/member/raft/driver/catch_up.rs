@@ -11,10 +11,6 @@ use urd_wal::disk::Disk;
 use super::super::entry;
 use super::Driver;
 
-/// Appends that such a follower may leave unacknowledged. Unlike those from the window, each takes
-/// memory of its own.
-const APPENDS_IN_FLIGHT: usize = 16;
-
 /// The followers for which a read is under way.
 pub(super) type LogReaders = BTreeSet<MemberId>;
 
@@ -43,7 +39,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         &mut self,
     ) -> Option<impl Future<Output = EntriesFromDisk> + use<D, P, R>> {
         let (follower, progress) = self.lagging_followers().find(|(id, progress)| {
-            progress.ins.count() < APPENDS_IN_FLIGHT && !self.log_readers.contains(id)
+            progress.ins.count() < self.appends_from_disk && !self.log_readers.contains(id)
         })?;
         let first = progress.next_idx;
         self.log_readers.insert(follower);
@@ -84,7 +80,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
     /// reveal that they, or their acknowledgements, were lost.
     pub(super) fn probe_lagging_followers(&mut self) {
         let blocked =
-            self.lagging_followers().filter(|(_, it)| it.ins.count() >= APPENDS_IN_FLIGHT);
+            self.lagging_followers().filter(|(_, it)| it.ins.count() >= self.appends_from_disk);
         let blocked: Vec<_> = blocked.map(|(id, progress)| (id, progress.next_idx)).collect();
         for (follower, next_index) in blocked {
             self.send_append_with(follower, next_index, Vec::new());

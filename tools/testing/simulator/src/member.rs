@@ -317,7 +317,12 @@ impl SimulatedMember {
 
     fn flow(&self) -> Flow {
         if self.sites.acts(Site::NarrowFlow) {
-            return Flow { message_bytes: 0, appends_in_flight: 2, apply_bytes: 1 };
+            return Flow {
+                message_bytes: 0,
+                appends_in_flight: 2,
+                appends_from_disk: 1,
+                apply_bytes: 1,
+            };
         }
         Flow { message_bytes: MESSAGE_BYTES, ..Flow::default() }
     }
