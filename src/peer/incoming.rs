@@ -3,7 +3,7 @@
 use std::rc::Rc;
 
 use bytes::Bytes;
-use futures_lite::future::or;
+use futures_lite::future::{or, yield_now};
 use urd_base::ids::MemberId;
 use urd_base::limits;
 use urd_base::race::after;
@@ -205,9 +205,16 @@ impl RemotePeers {
             ConnectionPurpose::Control => PEER_CONTROL_BYTES_MAX,
             _ => limits::PEER_MESSAGE_BYTES_MAX,
         };
+        let mut bytes_in_turn = 0;
         loop {
+            // Only the member bounds the messages that wait, so it must get to see them.
+            if bytes_in_turn >= limits::BATCH_BYTES {
+                bytes_in_turn = 0;
+                yield_now().await;
+            }
             let (kind, body) =
                 replies.read_frame(reader, self.shared.options.incoming_silence_max()).await?;
+            bytes_in_turn += body.len();
             peer.traffic.borrow_mut().received_bytes += (frame::HEAD_BYTES + body.len()) as u64;
             match kind {
                 PeerFrameKind::Message => peer.deliver(&self.shared, &body)?,
