@@ -114,6 +114,27 @@ fn a_v2_listing_that_escapes_make_too_long_is_not_encoded() {
 }
 
 #[test]
+fn long_v2_keys_wait_for_memory_like_long_bodies() {
+    if only_urd(REASON) {
+        return;
+    }
+    let server = start();
+    let endpoint = server.endpoint();
+    let key = "k".repeat(16_000);
+    let begin_put = |_| {
+        let mut socket = TcpStream::connect(&endpoint).expect("connect");
+        write!(socket, "PUT /v2/keys/{key} HTTP/1.1\r\nHost: urd\r\nContent-Length: 1\r\n\r\n")
+            .expect("send");
+        socket
+    };
+    let incomplete: Vec<_> = (0..300).map(begin_put).collect();
+    let waiting = || metric(&endpoint, "urd_memory_uploads_waiting");
+    wait_until("requests that wait for memory", ANSWER_MAX, || waiting() > 0.0);
+    drop(incomplete);
+    wait_until("the end of those requests", ANSWER_MAX, || waiting() == 0.0);
+}
+
+#[test]
 fn unread_v2_values_wait_for_memory() {
     if only_urd(REASON) {
         return;
