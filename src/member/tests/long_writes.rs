@@ -170,9 +170,10 @@ fn writes_wait_for_the_memory_that_accepted_entries_will_take() {
     assert_eq!(applied.count(), WRITES);
 }
 
-#[test]
-fn small_followers_hold_few_uncommitted_entries_and_go_on_after_lost_acknowledgements() {
-    const WRITES: i64 = 20;
+const WRITES_IN_FLIGHT: i64 = 20;
+
+/// Two followers with little memory have got more appends than they can hold. Their responses are lost.
+fn with_flooded_followers() -> [Node; 3] {
     const VALUE_BYTES: usize = 5000;
     let mut nodes = led_by_1();
     for node in &mut nodes[1..] {
@@ -181,7 +182,7 @@ fn small_followers_hold_few_uncommitted_entries_and_go_on_after_lost_acknowledge
         node.member.upkeep.checkpoints = Checkpoints::new(u64::MAX, *bounds, 1);
     }
     let last_index = nodes[0].member.driver.node().last_index();
-    for _ in 0..WRITES {
+    for _ in 0..WRITES_IN_FLIGHT {
         let value = vec![7; VALUE_BYTES].into();
         nodes[0].propose(&Command::Put(PutRequest {
             key: "a".into(),
@@ -196,10 +197,31 @@ fn small_followers_hold_few_uncommitted_entries_and_go_on_after_lost_acknowledge
         assert_eq!(node.member.driver.node().last_index().0 - last_index.0, 3);
         node.world().messages.take();
     }
+    nodes
+}
+
+#[test]
+fn small_followers_go_on_after_lost_acknowledgements() {
+    let mut nodes = with_flooded_followers();
     for _ in 0..50 {
         nodes[0].member.tick();
         nodes.iter_mut().for_each(|node| node.advance(ELECTION_TIMEOUT / 10));
         deliver(&mut nodes);
     }
-    assert_eq!(nodes.each_ref().map(revision), [Revision(1 + WRITES); 3]);
+    assert_eq!(nodes.each_ref().map(revision), [Revision(1 + WRITES_IN_FLIGHT); 3]);
+}
+
+#[test]
+fn small_followers_elect_another_leader_while_they_are_full() {
+    let mut nodes = with_flooded_followers();
+    let followers = &mut nodes[1..];
+    for _ in 0..200 {
+        for node in &mut *followers {
+            node.member.tick();
+            node.advance(ELECTION_TIMEOUT / 10);
+        }
+        deliver(followers);
+    }
+    assert!(followers.iter().any(|node| node.member.leads()));
+    assert!(followers.iter().all(|node| revision(node) == Revision(4)));
 }

@@ -290,26 +290,26 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         Ok(self.node.configure(self.state.store().members())?)
     }
 
-    /// The size of the entries that this member has accepted, and will apply without accepting more.
-    /// On a follower these are the committed ones, or all if it [awaits their commit](Self::awaits_commit).
-    pub(crate) fn accepted_bytes(&self, awaits_commit: bool) -> usize {
+    /// The size of the entries that this member has accepted and not applied. A follower counts only the
+    /// committed ones, because it can apply them without any further message.
+    pub(crate) fn accepted_bytes(&self) -> usize {
         let (log, window) = (&self.node.raw.raft.raft_log, self.node.raw.store());
         let unapplied_bytes = window.bytes_after(self.applied());
         if self.node.leads() {
             unapplied_bytes + log.unstable.entries_size
-        } else if awaits_commit {
-            unapplied_bytes
         } else {
             unapplied_bytes.saturating_sub(window.bytes_after(Index(log.committed)))
         }
     }
 
-    /// Whether `append` follows uncommitted entries that its leader can commit without it. That needs the
-    /// last of them to be of the leader's term.
-    pub(crate) fn awaits_commit(&self, append: &Message) -> bool {
+    /// The size of the entries that stay uncommitted before `append`, if its leader can commit them without
+    /// it. That needs the last of them to be of the leader's term.
+    pub(crate) fn uncommitted_bytes_before(&self, append: &Message) -> usize {
         let log = &self.node.raw.raft.raft_log;
-        (append.index, append.term) == (log.last_index(), log.last_term())
-            && log.committed < log.last_index()
+        if (append.index, append.term) != (log.last_index(), log.last_term()) {
+            return 0;
+        }
+        self.node.raw.store().bytes_after(Index(append.commit.max(log.committed)))
     }
 
     pub(crate) fn apply_budget(&mut self) -> &mut ApplyBudget {
