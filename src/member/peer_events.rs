@@ -67,8 +67,8 @@ impl PeerEvents {
         upkeep: &MemberUpkeep<impl Disk>,
         deferred_bytes_max: usize,
     ) -> Option<PeerEvent> {
-        while let Some(mut event) = self.events.pop_front() {
-            let PeerEvent::Message(message) = &mut event else { return Some(event) };
+        while let Some(event) = self.events.pop_front() {
+            let PeerEvent::Message(message) = &event else { return Some(event) };
             // Even an empty `MsgAppend` queues after deferred ones: if it overtook them, the leader
             // would resend their entries.
             let is_append = message.get_msg_type() == MessageType::MsgAppend;
@@ -96,20 +96,10 @@ impl PeerEvents {
                 // even if memory is full: the leader serves no reads before its first entry is
                 // committed.
                 let has_requests = message.entries.iter().any(|entry| !entry.context.is_empty());
-                let accepted_bytes = driver.accepted_bytes() + self.appended_bytes;
                 let must_wait = has_requests
-                    && (!upkeep.has_memory_after(driver, accepted_bytes)
+                    && (!upkeep.has_room_for_entry(driver, self.appended_bytes)
                         || upkeep.space.holds_back_writes());
                 if has_space && !is_pass_full && !must_wait {
-                    // A leader with more memory sends more than fits before it commits. To wait for that could
-                    // last for ever, so only the rest of the message counts, and the entries come again.
-                    if is_append && has_requests {
-                        let held_bytes = accepted_bytes + driver.uncommitted_bytes_before(message);
-                        if !upkeep.has_memory_after(driver, held_bytes) {
-                            message.entries.clear();
-                            return Some(event);
-                        }
-                    }
                     self.appended_entries = pass_entries;
                     self.appended_bytes = pass_bytes;
                     return Some(event);

@@ -164,8 +164,7 @@ impl Proposals {
         let is_memory_full = upkeep.is_memory_full(driver);
         RarePath::MemoryFull.mark_test_coverage_if(is_memory_full);
         let is_hopeless = is_memory_full && upkeep.space.is_full();
-        let has_memory = upkeep.has_memory_after(driver, driver.accepted_bytes());
-        if !has_memory && !is_hopeless && !log_waits_for_space {
+        if !is_hopeless && !log_waits_for_space && !upkeep.has_room_for_entry(driver, 0) {
             return ProposalAttempt::Postponed;
         }
         let is_outdated = |queued: &QueuedBatch| {

@@ -21,6 +21,9 @@ use crate::settings::{MemberSettings, WorkBounds};
 use crate::waiters::MemberDriver;
 use crate::world::{Measurement, MemberEvent, World};
 
+/// Followers must hold a leader's uncommitted entries and then apply them, even under the smallest memory
+/// limit. This is as much as the log writes at a time.
+const UNCOMMITTED_BYTES_MAX: usize = limits::LOG_WRITES_IN_FLIGHT * limits::BATCH_BYTES;
 /// Interval of checkpoints while the disk is full, and they may free space.
 const FULL_DISK_INTERVAL: Duration = Duration::from_secs(2);
 /// Interval at which a compaction checks again whether watchers still need the changes that it
@@ -75,13 +78,16 @@ impl<D: Disk> MemberUpkeep<D> {
         self.checkpoints.is_memory_full(&driver.statistics(), 0)
     }
 
-    /// Whether memory is left after `entry_bytes` of accepted entries are applied.
-    pub(super) fn has_memory_after(
+    /// Whether another entry may follow the accepted ones, and `further_bytes` that raft does not have yet.
+    pub(super) fn has_room_for_entry(
         &self,
         driver: &MemberDriver<impl Disk>,
-        entry_bytes: usize,
+        further_bytes: usize,
     ) -> bool {
-        !self.checkpoints.is_memory_full(&driver.statistics(), entry_bytes)
+        let accepted = driver.accepted_bytes();
+        let entry_bytes = accepted.committed + accepted.uncommitted + further_bytes;
+        accepted.uncommitted < UNCOMMITTED_BYTES_MAX
+            && !self.checkpoints.is_memory_full(&driver.statistics(), entry_bytes)
     }
 
     /// Keeps entries of unbounded size from adding to the changes in memory faster than they are

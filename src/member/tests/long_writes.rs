@@ -170,19 +170,16 @@ fn writes_wait_for_the_memory_that_accepted_entries_will_take() {
     assert_eq!(applied.count(), WRITES);
 }
 
-const WRITES_IN_FLIGHT: i64 = 20;
-
-/// Two followers with little memory have got more appends than they can hold. Their responses are lost.
-fn with_flooded_followers() -> [Node; 3] {
-    const VALUE_BYTES: usize = 5000;
-    let mut nodes = led_by_1();
-    for node in &mut nodes[1..] {
-        let bounds = &mut node.member.settings.bounds;
-        bounds.heap_bytes = HEAP_BYTES;
-        node.member.upkeep.checkpoints = Checkpoints::new(u64::MAX, *bounds, 1);
-    }
-    let last_index = nodes[0].member.driver.node().last_index();
-    for _ in 0..WRITES_IN_FLIGHT {
+#[test]
+fn a_leader_sends_few_bytes_before_they_are_committed() {
+    const WRITES: i64 = 100;
+    const VALUE_BYTES: usize = 100_000;
+    let mut nodes = [1, 2, 3].map(|id| Node::on(MemoryDisk::new(4096), 4 << 20, id, 3));
+    nodes[0].member.driver.campaign().unwrap();
+    nodes[0].work();
+    deliver(&mut nodes);
+    let first_index = nodes[0].member.driver.node().last_index();
+    for _ in 0..WRITES {
         let value = vec![7; VALUE_BYTES].into();
         nodes[0].propose(&Command::Put(PutRequest {
             key: "a".into(),
@@ -190,38 +187,11 @@ fn with_flooded_followers() -> [Node; 3] {
             ..Default::default()
         }));
     }
-    for message in nodes[0].world().messages.take() {
-        nodes[message.to as usize - 1].receive(MemberEvent::Peer(PeerEvent::Message(message)));
-    }
-    for node in &nodes[1..] {
-        assert_eq!(node.member.driver.node().last_index().0 - last_index.0, 3);
-        node.world().messages.take();
-    }
-    nodes
-}
-
-#[test]
-fn small_followers_go_on_after_lost_acknowledgements() {
-    let mut nodes = with_flooded_followers();
-    for _ in 0..50 {
-        nodes[0].member.tick();
-        nodes.iter_mut().for_each(|node| node.advance(ELECTION_TIMEOUT / 10));
+    let uncommitted = nodes[0].member.driver.node().last_index().0 - first_index.0;
+    assert_eq!(uncommitted as usize, (8_usize << 20).div_ceil(VALUE_BYTES));
+    for _ in 0..5 {
         deliver(&mut nodes);
+        nodes[0].advance(MOMENT);
     }
-    assert_eq!(nodes.each_ref().map(revision), [Revision(1 + WRITES_IN_FLIGHT); 3]);
-}
-
-#[test]
-fn small_followers_elect_another_leader_while_they_are_full() {
-    let mut nodes = with_flooded_followers();
-    let followers = &mut nodes[1..];
-    for _ in 0..200 {
-        for node in &mut *followers {
-            node.member.tick();
-            node.advance(ELECTION_TIMEOUT / 10);
-        }
-        deliver(followers);
-    }
-    assert!(followers.iter().any(|node| node.member.leads()));
-    assert!(followers.iter().all(|node| revision(node) == Revision(4)));
+    assert_eq!(nodes.each_ref().map(revision), [Revision(1 + WRITES); 3]);
 }

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::task::Poll;
 
-use raft::eraftpb::{Entry, Message};
+use raft::eraftpb::Entry;
 use urd_base::coverage::RarePath;
 use urd_base::ids::{Index, MemberId, Term};
 use urd_store::{CommandOutcome, Store};
@@ -20,6 +20,11 @@ use super::apply_budget::ApplyBudget;
 use super::node::MembershipStage;
 use super::state::{AppliedState, PreparedEntry};
 use super::{Driver, DriverOutput};
+
+pub(crate) struct AcceptedBytes {
+    pub(crate) committed: usize,
+    pub(crate) uncommitted: usize,
+}
 
 /// Committed entries that are not applied.
 pub(crate) struct ApplyQueue {
@@ -290,26 +295,15 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         Ok(self.node.configure(self.state.store().members())?)
     }
 
-    /// The size of the entries that this member has accepted and not applied. A follower counts only the
-    /// committed ones, because it can apply them without any further message.
-    pub(crate) fn accepted_bytes(&self) -> usize {
+    /// The sizes of the entries that this member will apply without accepting further ones. A follower
+    /// may need more before anything is committed, so it counts none as uncommitted.
+    pub(crate) fn accepted_bytes(&self) -> AcceptedBytes {
         let (log, window) = (&self.node.raw.raft.raft_log, self.node.raw.store());
-        let unapplied_bytes = window.bytes_after(self.applied());
-        if self.node.leads() {
-            unapplied_bytes + log.unstable.entries_size
-        } else {
-            unapplied_bytes.saturating_sub(window.bytes_after(Index(log.committed)))
-        }
-    }
-
-    /// The size of the entries that stay uncommitted before `append`, if its leader can commit them without
-    /// it. That needs the last of them to be of the leader's term.
-    pub(crate) fn uncommitted_bytes_before(&self, append: &Message) -> usize {
-        let log = &self.node.raw.raft.raft_log;
-        if (append.index, append.term) != (log.last_index(), log.last_term()) {
-            return 0;
-        }
-        self.node.raw.store().bytes_after(Index(append.commit.max(log.committed)))
+        let uncommitted = window.bytes_after(Index(log.committed));
+        let committed = window.bytes_after(self.applied()).saturating_sub(uncommitted);
+        let uncommitted =
+            if self.node.leads() { uncommitted + log.unstable.entries_size } else { 0 };
+        AcceptedBytes { committed, uncommitted }
     }
 
     pub(crate) fn apply_budget(&mut self) -> &mut ApplyBudget {
