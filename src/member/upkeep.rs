@@ -21,8 +21,8 @@ use crate::settings::{MemberSettings, WorkBounds};
 use crate::waiters::MemberDriver;
 use crate::world::{Measurement, MemberEvent, World};
 
-/// Followers must hold a leader's uncommitted entries and then apply them, even under the smallest memory
-/// limit. This is as much as the log writes at a time.
+/// Followers must hold a leader's uncommitted entries and then apply them, and may have less memory. This is
+/// as much as the log writes at a time.
 const UNCOMMITTED_BYTES_MAX: usize = limits::LOG_WRITES_IN_FLIGHT * limits::BATCH_BYTES;
 /// Interval of checkpoints while the disk is full, and they may free space.
 const FULL_DISK_INTERVAL: Duration = Duration::from_secs(2);

@@ -10,7 +10,9 @@ use urd_config::{Config, ListenUrl};
 use urd_memory::MemoryPlan;
 
 use super::memory_limit;
-use super::resources::BYTES_PER_SHARD;
+
+/// What a shard uses of its buffers. With its part of the plan, this gives a shard for each 64 MiB.
+const BYTES_PER_SHARD: u64 = 5 << 20;
 
 #[derive(Debug, Error)]
 #[error("{0}")]

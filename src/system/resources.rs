@@ -22,7 +22,7 @@ const THREADS_PER_SHARD: usize = 2;
 /// Threads that write checkpoints and log lines, and the kernel's workers.
 const THREADS_BESIDES_SHARDS: usize = 7;
 /// Memory of an executor, mostly buffers for sockets and files.
-pub const BYTES_PER_SHARD: u64 = 12 << 20;
+const BYTES_PER_SHARD: u64 = 12 << 20;
 /// Memory that a member without data needs besides its executors.
 const BYTES_BESIDES_SHARDS: u64 = 1 << 20;
 /// Virtual address space for the allocator, the stacks of threads and a small checkpoint file.
