@@ -47,8 +47,8 @@ pub(crate) struct V2Progress {
     last_removed: Vec<u8>,
     /// The key of the last expired node in the table of expirations. Only deleted ones precede it.
     last_expired: Vec<u8>,
-    /// The next nodes to expire, which were read together.
-    due_paths: VecDeque<V2Path>,
+    /// The next nodes to expire, which were read together, each with its expiration.
+    due_paths: VecDeque<(V2Path, i64)>,
     outcome: Option<Box<Outcome>>,
     /// Number of `expire` events that the current expiry request has added.
     expire_events: u64,
@@ -110,7 +110,7 @@ impl V2Progress {
             if self.removed_nodes >= request.nodes_max {
                 return Poll::Ready(Ok(self.expire_events));
             }
-            let Some(path) = self.next_due_path(engine, request.cutoff)? else {
+            let Some((path, expiration)) = self.next_due_path(engine, request.cutoff)? else {
                 return Poll::Ready(Ok(self.expire_events));
             };
             let mut writer = NodeWriter {
@@ -121,9 +121,9 @@ impl V2Progress {
                 uses: ValueUses::default(),
                 pending_contents: &mut self.pending_contents,
             };
-            self.last_expired = writer.expire(&path, request.history)?;
+            self.last_expired = writer.expire(&path, expiration, request.history)?;
             if let Some(prefix) = &self.pending_contents {
-                self.due_paths.retain(|it| !keys::node(it.as_str()).starts_with(prefix));
+                self.due_paths.retain(|(it, _)| !keys::node(it.as_str()).starts_with(prefix));
             }
             spend(work, work::DELETED_KEY_COST + path.as_str().len());
             self.removed_nodes += 1;
@@ -132,14 +132,14 @@ impl V2Progress {
     }
 
     /// The node that expires first, unless that is after `cutoff`.
-    fn next_due_path(&mut self, engine: &Engine, cutoff: i64) -> Checked<Option<V2Path>> {
+    fn next_due_path(&mut self, engine: &Engine, cutoff: i64) -> Checked<Option<(V2Path, i64)>> {
         if self.due_paths.is_empty() {
             for node in expiring_from(engine, &self.last_expired)?.take(DUE_PER_BATCH) {
                 let node = node?;
                 if node.expiration > cutoff {
                     break;
                 }
-                self.due_paths.push_back(V2Path::from_normalized(node.path));
+                self.due_paths.push_back((V2Path::from_normalized(node.path), node.expiration));
             }
         }
         Ok(self.due_paths.pop_front())
@@ -492,13 +492,13 @@ impl NodeWriter<'_> {
     }
 
     /// Removes an expired node, and returns the key that it had in the table of expirations.
-    fn expire(&mut self, path: &V2Path, events_max: u64) -> Checked<Vec<u8>> {
+    fn expire(&mut self, path: &V2Path, expiration: i64, events_max: u64) -> Checked<Vec<u8>> {
         let existing = separate_damage(self.find(path))?;
         let existing = existing.unwrap_or_else(|error| panic!("invariant: it is there: {error}"));
         let event = self.remove_node(EventAction::Expire, path, &existing)?;
         let is_refresh = false;
         self.append_event(&event, is_refresh, events_max)?;
         self.v2_meta.counts.expired += 1;
-        Ok(existing.expiring_key(&keys::node(path.as_str())).expect("invariant: it has a TTL"))
+        Ok(keys::expiring(expiration, existing.created, &keys::node(path.as_str())))
     }
 }
