@@ -17,6 +17,9 @@ use crate::record::Record;
 pub(crate) const FLAGS: [&str; 2] = ["--scrub-interval=500ms", "--auto-rejoin"];
 /// The longest time between the damage and a kill.
 const PAUSE_BEFORE_KILL: Duration = Duration::from_millis(300);
+/// Most draws hit nothing in a young member, whose store has no files and whose segments are empty.
+/// Every tenth wipes the directory, which always works.
+const DRAWS_MAX: usize = 1000;
 
 pub(crate) async fn run(
     cluster: &mut Cluster,
@@ -29,8 +32,8 @@ pub(crate) async fn run(
         let nth = rng.usize(..cluster.members.len());
         let data = cluster.members[nth].data.clone();
         let is_killed = rng.bool();
-        // A checkpoint may delete the chosen file first.
-        let harmed = (0..10).find_map(|_| harm(&data, &mut rng).ok()).ok_or("no file to damage")?;
+        let harmed = (0..DRAWS_MAX).find_map(|_| harm(&data, &mut rng).ok());
+        let harmed = harmed.ok_or("no file to damage")?;
         let killed = if is_killed { ", and kill it" } else { "" };
         record.fault(&format!("round {round}, {}: {harmed}{killed}", name(nth)));
         let begun = Instant::now();
