@@ -121,14 +121,10 @@ impl Checkpoints {
         self.memory_to_limit_ratio(&EngineStatistics { unwritten_bytes, ..*sizes }) >= 2.0
     }
 
-    /// Whether a deletion or another entry of unbounded size must wait for memory. The limit is a
-    /// little above that for proposals, so that the entries which were accepted below it complete.
-    /// One that `is_spilling` gets less, because readers still hold the memory that it began with.
-    pub(super) fn must_pause_long_entry(
-        &self,
-        sizes: &EngineStatistics,
-        is_spilling: bool,
-    ) -> bool {
+    /// Whether committed entries must wait for memory. The limit is a little above that for
+    /// proposals, so that those which were accepted below it usually complete. An entry that
+    /// `is_spilling` gets less, because readers still hold the memory that it began with.
+    pub(super) fn must_pause_applying(&self, sizes: &EngineStatistics, is_spilling: bool) -> bool {
         let ratio_max = if is_spilling { 2.0 / THROTTLE_FACTOR } else { 2.2 };
         self.memory_to_limit_ratio(sizes) >= ratio_max
     }

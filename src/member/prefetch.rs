@@ -38,6 +38,8 @@ const PUTS_PER_JOB: usize = 128;
 /// Most raft entries that are prefetched and not applied yet. Each takes memory, and keys that were
 /// looked up far in advance save less work, since the store changes meanwhile.
 const ENTRIES_MAX: usize = 64;
+/// Tiny operations take about this many times their encoded size once they are decoded and looked up.
+const DECODED_FACTOR: u64 = 16;
 
 /// State of the prefetch for the leases that expire next.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -101,7 +103,7 @@ impl Prefetch {
         // Even if all pages are in memory, other threads decode large entries if the member's
         // thread is the bottleneck.
         while (self.prefetches_every_entry || limits::is_log_shard_dedicated(settings.shards))
-            && self.entries.begun.len() < ENTRIES_MAX
+            && self.entries.has_room(settings.bounds.heap_bytes)
             && let index = self.entries.next_to_prefetch(driver.applied())
             && let Some(entry) = driver.unapplied_entry(index)
         {
@@ -113,6 +115,7 @@ impl Prefetch {
             self.entries.begun.push_back(BegunEntry {
                 index,
                 term: Term(entry.term),
+                bytes: entry.data.len(),
                 running_jobs,
             });
             has_entry_without_job |= self.prefetches_every_entry && running_jobs == 0;
@@ -186,10 +189,17 @@ struct PrefetchedEntries {
 struct BegunEntry {
     index: Index,
     term: Term,
+    bytes: usize,
     running_jobs: usize,
 }
 
 impl PrefetchedEntries {
+    /// Whether another entry may be decoded, if decoded entries may take about `bytes_max`.
+    fn has_room(&self, bytes_max: u64) -> bool {
+        let bytes: usize = self.begun.iter().map(|begun| begun.bytes).sum();
+        self.begun.len() < ENTRIES_MAX && bytes as u64 * DECODED_FACTOR <= bytes_max
+    }
+
     /// Forgets the entries that are applied, or that another leader has replaced. `term_at` gives
     /// the term of an unapplied entry.
     fn forget_applied_or_replaced(&mut self, term_at: impl Fn(Index) -> Option<Term>) {
@@ -296,9 +306,15 @@ mod tests {
             (entries.next_to_prefetch(Index(7)), entries.first_unfinished()),
             (Index(8), None)
         );
-        for (index, parts) in [(8, 2), (9, 1), (10, 1)] {
-            entries.begun.push_back(BegunEntry { index: Index(index), term, running_jobs: parts });
-        }
+        let begun = |index, term, running_jobs| BegunEntry {
+            index: Index(index),
+            term,
+            bytes: 100,
+            running_jobs,
+        };
+        assert!(entries.has_room(0), "the next entry to apply never waits");
+        entries.begun.extend([begun(8, term, 2), begun(9, term, 1), begun(10, term, 1)]);
+        assert_eq!([4700, 4800].map(|bytes_max| entries.has_room(bytes_max)), [false, true]);
         entries.record_job_end(Index(9), term);
         entries.record_job_end(Index(8), term);
         assert_eq!(entries.first_unfinished(), Some(Index(8)), "half of it is not done");
@@ -310,7 +326,7 @@ mod tests {
             [None, Some(term), Some(next)][index.0 as usize - 8]
         });
         assert_eq!((entries.next_to_prefetch(Index(8)), entries.begun.len()), (Index(10), 1));
-        entries.begun.push_back(BegunEntry { index: Index(10), term: next, running_jobs: 1 });
+        entries.begun.push_back(begun(10, next, 1));
         entries.record_job_end(Index(10), term);
         assert_eq!(entries.first_unfinished(), Some(Index(10)));
         entries.record_job_end(Index(10), next);

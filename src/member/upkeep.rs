@@ -90,13 +90,12 @@ impl<D: Disk> MemberUpkeep<D> {
             && !self.checkpoints.is_memory_full(&driver.statistics(), entry_bytes)
     }
 
-    /// Keeps entries of unbounded size from adding to the changes in memory faster than they are
-    /// written.
+    /// Keeps entries from adding to the changes in memory faster than they are written.
     pub(super) fn limit_apply(&self, driver: &mut MemberDriver<D>) {
         let sizes = driver.statistics();
         let is_spilling =
             sizes.spilled_bytes > 0 && driver.store().is_applying() && !self.space.is_short();
-        let lacks_memory = self.checkpoints.must_pause_long_entry(&sizes, is_spilling);
+        let lacks_memory = self.checkpoints.must_pause_applying(&sizes, is_spilling);
         driver.apply_queue().set_lacks_memory(lacks_memory);
     }
 

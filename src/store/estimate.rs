@@ -16,11 +16,6 @@ impl Batch {
     pub fn work_max(&self) -> usize {
         capped_sum(self.commands().iter().map(command_work_max))
     }
-
-    /// Whether the batch's size says nothing about its work, or about the size of its changes.
-    pub fn is_unbounded(&self) -> bool {
-        self.work_max() == UNBOUNDED_WORK
-    }
 }
 
 fn capped_sum(parts: impl Iterator<Item = usize>) -> usize {

@@ -195,3 +195,34 @@ fn a_leader_sends_few_bytes_before_they_are_committed() {
     }
     assert_eq!(nodes.each_ref().map(revision), [Revision(1 + WRITES); 3]);
 }
+
+#[test]
+fn a_follower_with_less_memory_applies_as_fast_as_its_disk_takes_the_changes() {
+    const WRITES: usize = 2000;
+    let mut nodes = [1, 2, 3].map(|id| Node::on(MemoryDisk::new(4096), 4 << 20, id, 3));
+    nodes[0].member.driver.campaign().unwrap();
+    nodes[0].work();
+    deliver(&mut nodes);
+    let bounds = &mut nodes[1].member.settings.bounds;
+    (bounds.heap_bytes, bounds.apply_work) = (HEAP_BYTES, 16 << 10);
+    nodes[1].member.upkeep.checkpoints = Checkpoints::new(u64::MAX, *bounds, 1);
+    nodes[1].world().holds_jobs.set(true);
+    for number in 0..WRITES {
+        nodes[0].propose(&Command::Put(PutRequest {
+            key: format!("{number:x}").into(),
+            ..Default::default()
+        }));
+    }
+    let mut run = |rounds, holds_jobs| {
+        nodes[1].world().holds_jobs.set(holds_jobs);
+        for _ in 0..rounds {
+            deliver(&mut nodes);
+            nodes[0].member.tick();
+            nodes.iter_mut().for_each(|node| node.advance(MOMENT));
+        }
+        (memory_bytes(nodes[1].member.driver.statistics()), revision(&nodes[1]))
+    };
+    let (held_bytes, _) = run(5, true);
+    assert!((5 * HEAP_BYTES..6 * HEAP_BYTES).contains(&held_bytes), "{held_bytes}");
+    assert_eq!(run(50, false).1, Revision(1 + WRITES as i64));
+}

@@ -98,8 +98,8 @@ impl ApplyQueue {
         self.last_allowed_index = limit;
     }
 
-    /// While memory lacks, an entry whose changes can be of any size neither begins nor continues.
-    /// Other entries go on, because the member bounds their sizes when it accepts them.
+    /// While memory lacks, no entry with requests begins or continues. A new leader's empty entry
+    /// goes on, because reads wait for it.
     pub(crate) fn set_lacks_memory(&mut self, lacks_memory: bool) {
         self.lacks_memory = lacks_memory;
         self.awaits_memory &= lacks_memory;
@@ -143,7 +143,7 @@ impl ApplyQueue {
             Some(prepared) => prepared,
             None => self.begin_entry(state.store(), entry)?,
         };
-        if self.lacks_memory && prepared.batch.is_unbounded() {
+        if self.lacks_memory && !prepared.batch.is_empty() {
             self.paused_entry = Some(prepared);
             self.awaits_memory = true;
             return Ok(Poll::Pending);
@@ -209,7 +209,7 @@ impl<D: Disk, P, R> Driver<D, P, R> {
         has_entries
     }
 
-    /// Whether a long entry, and with it every later request, waits until the disk has taken changes.
+    /// Whether an entry, and with it every later request, waits until the disk has taken changes.
     pub(crate) fn awaits_memory(&self) -> bool {
         self.apply_queue.awaits_memory
     }

@@ -520,7 +520,7 @@ fn member_settings(
             apply_work: settings.apply_work(),
             // Entries that other threads prepare alternate with smaller ones.
             prepared_bytes: 48,
-            heap_bytes: settings.heap_bytes(),
+            heap_bytes: settings.heap_bytes(id),
             ..settings.scale.bounds
         },
     }

@@ -315,10 +315,11 @@ impl Settings {
     }
 
     /// Memory of unwritten changes after which a checkpoint begins. With the lower value, members
-    /// wait for their checkpoints.
-    pub(super) fn heap_bytes(&self) -> u64 {
+    /// wait for their checkpoints. In half of those runs, only some members have it.
+    pub(super) fn heap_bytes(&self, member: u64) -> u64 {
         let is_small = self.seed % 8 == 5 && self.faults.kill > 0 && !self.is_for_canary();
-        if is_small { 16 << 10 } else { self.scale.bounds.heap_bytes }
+        let is_spared = self.seed % 16 == 13 && (self.seed / 16 + member).is_multiple_of(3);
+        if is_small && !is_spared { 16 << 10 } else { self.scale.bounds.heap_bytes }
     }
 
     /// Entries after which a checkpoint is due. Files that decay are written often, so that they
