@@ -87,7 +87,7 @@ impl Proposals {
         let mut joined = self.queue.pop_front()?;
         while let Some(next) = self.queue.pop_front_if(|next| {
             joined.batch.byte_len() + next.batch.byte_len() <= bounds.entry_bytes
-                && joined.batch.len() + next.batch.len() <= bounds.entry_requests
+                && joined.batch.items() + next.batch.items() <= bounds.entry_items
         }) {
             joined.batch.join(next.batch);
             joined.parts.extend(next.parts);
@@ -203,11 +203,13 @@ impl Proposals {
             batch.len(),
             "invariant: each request of an entry has one owner"
         );
+        let items = batch.items();
         let batch_bytes = batch.finish();
         let origin = ProposalOrigin {
             queued_at,
             proposed_at: world.now(),
             batch_bytes: batch_bytes.clone(),
+            items,
         };
         let proposal = Proposal { parts, origin: Some(origin) };
         match driver.propose(batch_bytes, proposal) {
@@ -225,10 +227,12 @@ impl Proposals {
             let has_only_client_requests =
                 parts.iter().all(|part| matches!(part.owner, BatchOwner::Shard { .. }));
             match origin {
-                Some(ProposalOrigin { queued_at, batch_bytes, .. }) if has_only_client_requests => {
+                Some(ProposalOrigin { queued_at, batch_bytes, items, .. })
+                    if has_only_client_requests =>
+                {
                     let request_count = parts.iter().map(|part| part.request_count).sum();
                     RarePath::RepeatedProposal.mark_test_coverage();
-                    let batch = BatchBuilder::of_entry(&batch_bytes, request_count);
+                    let batch = BatchBuilder::of_entry(&batch_bytes, request_count, items);
                     self.queue.push_front(QueuedBatch { queued_at, parts, batch });
                 }
                 _ => failed.extend(parts),
@@ -285,7 +289,7 @@ mod tests {
         let now = Instant::now();
         (1..=4)
             .for_each(|key| proposals.push(now, BatchOwner::Shard { shard: 0, key }, batch(key)));
-        let bounds = WorkBounds { entry_requests: 6, ..WorkBounds::default() };
+        let bounds = WorkBounds { entry_items: 6, ..WorkBounds::default() };
         let first = proposals.join(bounds).unwrap();
         assert_eq!((owners(&first.parts), first.batch.len()), (vec![1, 2, 3], 6));
         assert_eq!(proposals.queued_requests(), 4);
@@ -293,6 +297,19 @@ mod tests {
         assert_eq!(proposals.queued_requests(), 10);
         assert_eq!(owners(&proposals.take_all()), [1, 2, 3, 4]);
         assert_eq!((proposals.queued_requests(), proposals.queued_bytes()), (0, 0));
+    }
+
+    #[test]
+    fn the_operations_of_transactions_count_toward_the_bounds() {
+        let mut proposals = Proposals::default();
+        for key in 1..=3 {
+            let mut batch = BatchBuilder::default();
+            // Two empty operations.
+            batch.append(CommandKind::Txn, &Bytes::from_static(&[0x12, 0, 0x12, 0]));
+            proposals.push(Instant::now(), BatchOwner::Shard { shard: 0, key }, batch);
+        }
+        let first = proposals.join(WorkBounds { entry_items: 8, ..WorkBounds::default() }).unwrap();
+        assert_eq!((owners(&first.parts), first.batch.items()), (vec![1, 2], 6));
     }
 
     #[test]

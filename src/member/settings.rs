@@ -66,7 +66,7 @@ pub struct FailoverSettings {
 #[derive(Clone, Copy, Debug)]
 pub struct WorkBounds {
     pub entry_bytes: usize,
-    pub entry_requests: usize,
+    pub entry_items: usize,
     /// Units of work that a pass spends on applying entries ([`limits::APPLY_WORK_PER_PASS`]). At
     /// least 1.
     pub apply_work: usize,
@@ -97,7 +97,7 @@ impl Default for WorkBounds {
     fn default() -> Self {
         Self {
             entry_bytes: limits::BATCH_BYTES,
-            entry_requests: limits::BATCH_REQUESTS_MAX,
+            entry_items: limits::BATCH_ITEMS_MAX,
             apply_work: limits::APPLY_WORK_PER_PASS,
             heap_bytes: limits::CHECKPOINT_HEAP_BYTES,
             spill_bytes: u64::MAX,

@@ -57,6 +57,7 @@ pub(super) struct ProposalOrigin {
     pub(super) queued_at: Instant,
     pub(super) proposed_at: Instant,
     pub(super) batch_bytes: Bytes,
+    pub(super) items: usize,
 }
 
 impl Proposal {

@@ -2,6 +2,7 @@
 
 use bytes::{BufMut, Bytes};
 use prost::Message;
+use urd_proto::txn::Census;
 use urd_proto::unknown_fields;
 
 use super::{
@@ -17,6 +18,8 @@ use crate::v2::request::V2Request;
 pub struct BatchBuilder {
     bytes: Rope,
     request_count: usize,
+    /// Compares and operations inside clients' transactions.
+    txn_items: usize,
 }
 
 impl Default for BatchBuilder {
@@ -30,7 +33,7 @@ impl BatchBuilder {
     pub fn with_capacity(bytes: usize) -> Self {
         let mut buffer = Rope::with_capacity(ENTRY_HEADER.len() + bytes);
         buffer.tail.put_slice(&ENTRY_HEADER);
-        Self { bytes: buffer, request_count: 0 }
+        Self { bytes: buffer, request_count: 0, txn_items: 0 }
     }
 
     pub fn of_command(command: &Command) -> Self {
@@ -39,9 +42,9 @@ impl BatchBuilder {
         batch
     }
 
-    /// Starts a batch with the data of a raft entry, which has `request_count` requests.
-    pub fn of_entry(entry: &Bytes, request_count: usize) -> Self {
-        let mut batch = Self { request_count, ..Self::default() };
+    /// Starts a batch with the data of a raft entry, given the `len` and `items` of its builder.
+    pub fn of_entry(entry: &Bytes, request_count: usize, items: usize) -> Self {
+        let mut batch = Self { request_count, txn_items: items - request_count, ..Self::default() };
         batch.bytes.append(&entry.slice(ENTRY_HEADER.len()..));
         batch
     }
@@ -60,6 +63,9 @@ impl BatchBuilder {
         self.append_record_header(kind as u8, message.len());
         self.bytes.append(message);
         self.request_count += 1;
+        if matches!(kind, CommandKind::Txn | CommandKind::CompressedTxn) {
+            self.txn_items += Census::of_request(message).map_or(0, |census| census.items);
+        }
     }
 
     pub fn append_command(&mut self, command: &Command) {
@@ -150,11 +156,18 @@ impl BatchBuilder {
         // Skip the other batch's format version: an entry has only one.
         self.bytes.join(other.bytes, ENTRY_HEADER.len());
         self.request_count += other.request_count;
+        self.txn_items += other.txn_items;
     }
 
     /// Number of requests in the batch.
     pub fn len(&self) -> usize {
         self.request_count
+    }
+
+    /// Number of requests, and of the compares and operations in them. Each takes some hundred bytes
+    /// while the entry is applied, however few it has on the wire.
+    pub fn items(&self) -> usize {
+        self.request_count + self.txn_items
     }
 
     pub fn is_empty(&self) -> bool {

@@ -516,7 +516,7 @@ fn member_settings(
         slow_request: election_timeout,
         bounds: member::WorkBounds {
             entry_bytes: ENTRY_BYTES,
-            entry_requests: if is_one { 1 } else { settings.batch_max },
+            entry_items: if is_one { 1 } else { settings.batch_max },
             apply_work: settings.apply_work(),
             // Entries that other threads prepare alternate with smaller ones.
             prepared_bytes: 48,
