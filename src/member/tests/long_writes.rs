@@ -207,11 +207,13 @@ fn a_follower_with_less_memory_applies_as_fast_as_its_disk_takes_the_changes() {
     (bounds.heap_bytes, bounds.apply_work) = (HEAP_BYTES, 16 << 10);
     nodes[1].member.upkeep.checkpoints = Checkpoints::new(u64::MAX, *bounds, 1);
     nodes[1].world().holds_jobs.set(true);
-    for number in 0..WRITES {
-        nodes[0].propose(&Command::Put(PutRequest {
-            key: format!("{number:x}").into(),
-            ..Default::default()
-        }));
+    for first in (0..WRITES).step_by(500) {
+        let mut batch = BatchBuilder::default();
+        for key in (first..first + 500).map(|number| format!("{number:x}").into()) {
+            batch.append_command(&Command::Put(PutRequest { key, ..PutRequest::default() }));
+        }
+        let request = ShardRequest::Propose { key: 0, since: nodes[0].world().now(), batch };
+        nodes[0].receive(MemberEvent::Request { shard: 0, request });
     }
     let mut run = |rounds, holds_jobs| {
         nodes[1].world().holds_jobs.set(holds_jobs);
