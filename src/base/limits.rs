@@ -50,8 +50,10 @@ pub const STREAMS_PER_CONNECTION_MAX: u32 = 256 * 1024;
 /// Size at which a batch, which becomes one raft entry, is closed. A larger request is a batch by
 /// itself.
 pub const BATCH_BYTES: usize = MIB;
-/// Number of requests, compares and operations at which a batch is closed.
-pub const BATCH_ITEMS_MAX: usize = 4096;
+pub const BATCH_REQUESTS_MAX: usize = 4096;
+/// Number of requests, compares and operations at which a batch is closed. With fewer, applying
+/// transactions would be slower, because a long entry begins only in a new pass.
+pub const BATCH_ITEMS_MAX: usize = 16_384;
 /// Most writes in one shard's batches. Further ones wait for their turn.
 pub const PROPOSALS_PER_SHARD_MAX: usize = 32_768;
 /// Bytes in one shard's batches at which further writes wait for their turn.
@@ -221,7 +223,7 @@ const _: () = assert!(PEER_MESSAGE_BYTES_MAX < PEER_QUEUE_BYTES_MAX);
 // One entry's expired leases and remaining TTLs must fit in a batch. A lease id takes up to 10
 // bytes, with its TTL up to 24.
 const _: () = assert!(LEASES_PER_EXPIRY * 10 + LEASE_CHECKPOINTS_PER_ENTRY * 24 < BATCH_BYTES);
-const _: () = assert!(BATCH_REQUESTS_WORTH_A_WRITE <= BATCH_ITEMS_MAX);
+const _: () = assert!(BATCH_REQUESTS_WORTH_A_WRITE <= BATCH_REQUESTS_MAX);
 const _: () = assert!(REQUEST_BYTES_DEFAULT <= REQUEST_BYTES_MAX);
 const _: () =
     assert!(REQUEST_BYTES_MAX + REQUEST_OVERHEAD_BYTES + BATCH_BYTES <= SEGMENT_BYTES as usize / 2);

@@ -27,6 +27,7 @@ impl<W> UnsentBatch<W> {
     fn is_full_for(&self, message_bytes: usize) -> bool {
         !self.batch.is_empty()
             && (self.batch.byte_len() + message_bytes > limits::BATCH_BYTES
+                || self.batch.len() >= limits::BATCH_REQUESTS_MAX
                 || self.batch.items() >= limits::BATCH_ITEMS_MAX)
     }
 }

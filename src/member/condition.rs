@@ -2,17 +2,17 @@
 //! lead.
 //!
 //! ```text
-//! 0       1      2
-//! | flags | disk | reached_voters u32 |
+//! 0       1      2                    6
+//! | flags | disk | reached_voters u32 | memory_limit u64, optional |
 //!
 //! flags: 1 stopping, 2 lacks space, 4 serving, 8 lacks its reserve, 16 starting,
 //!        32 declines snapshots, 64 has no memory for more leases
 //! disk: 0 fast, 1 slow, 2 stuck
 //! ```
 //!
-//! `reached_voters` is little-endian. Further flags and bytes are ignored, so that a later release
-//! can add some. A condition only guides transfers, campaigns, snapshots, clients, and the clock and
-//! grants of leases. No vote and no commit depends on it.
+//! Numbers are little-endian. Further flags and bytes are ignored, so that a later release can add
+//! some. A condition only guides transfers, campaigns, snapshots, clients, the limits of requests,
+//! and the clock and grants of leases. No vote and no commit depends on it.
 
 use bytes::{Buf, BufMut};
 
@@ -53,6 +53,7 @@ pub struct Condition {
     pub disk: DiskState,
     /// The number of voters that the member exchanges pings with, itself included.
     pub reached_voters: u32,
+    pub memory_limit: Option<u64>,
 }
 
 impl Condition {
@@ -67,6 +68,9 @@ impl Condition {
         out.put_u8(flags);
         out.put_u8(self.disk as u8);
         out.put_u32_le(self.reached_voters);
+        if let Some(memory_limit) = self.memory_limit {
+            out.put_u64_le(memory_limit);
+        }
     }
 
     /// `None` if the bytes are truncated.
@@ -88,6 +92,7 @@ impl Condition {
             has_leases_max: flags & HAS_LEASES_MAX != 0,
             disk,
             reached_voters: bytes.try_get_u32_le().ok()?,
+            memory_limit: bytes.try_get_u64_le().ok(),
         })
     }
 }
@@ -135,10 +140,13 @@ mod tests {
                     has_leases_max: flags & 64 != 0,
                     disk,
                     reached_voters: 5,
+                    memory_limit: Some(7),
                 };
                 let mut bytes = Vec::new();
                 condition.encode(&mut bytes);
-                assert!((0..bytes.len()).all(|end| Condition::decode(&bytes[..end]).is_none()));
+                assert!((0..6).all(|end| Condition::decode(&bytes[..end]).is_none()));
+                let short = Condition { memory_limit: None, ..condition };
+                assert_eq!(Condition::decode(&bytes[..6]), Some(short));
                 bytes.push(9);
                 assert_eq!(Condition::decode(&bytes), Some(condition));
             }

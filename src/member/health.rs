@@ -4,6 +4,7 @@
 //! A member sheds its clients only if it cannot serve them and another member can. So a stall of
 //! all disks sheds nobody.
 
+use std::collections::BTreeMap;
 use std::time::Instant;
 
 use urd_base::ids::MemberId;
@@ -44,6 +45,9 @@ pub(super) struct Health {
     pub(super) refuses_growth: bool,
     /// A voter could not time further leases if it became the leader.
     pub(super) refuses_leases: bool,
+    /// The last memory limit that each other member has reported. It counts while that member is
+    /// away too, because it will have to apply what it has missed.
+    peer_memory_limits: BTreeMap<MemberId, u64>,
     /// Enough voters admit clients for the [time of leases](crate::lessor) to run.
     pub(super) can_renew_leases: bool,
 }
@@ -52,6 +56,10 @@ impl Health {
     /// Whether this member fails its readiness check and asks its clients to reconnect.
     pub(super) fn sheds_clients(&self) -> bool {
         self.should_shed_ticks >= TICKS_TO_SHED
+    }
+
+    pub(super) fn smallest_memory_limit(&self, settings: &MemberSettings) -> u64 {
+        self.peer_memory_limits.values().copied().fold(settings.bounds.memory_limit, u64::min)
     }
 
     /// Updates this member's condition, reports it to the peers, and gives the driver the
@@ -68,6 +76,12 @@ impl Health {
         let survey = survey_peers(world, settings, driver.members());
         self.has_serving_peer =
             survey.reached.values().filter_map(|peer| peer.condition).any(|it| it.is_serving);
+        let reported_limits = survey
+            .reached
+            .iter()
+            .filter_map(|(id, peer)| Some((*id, peer.condition?.memory_limit?)));
+        self.peer_memory_limits.extend(reported_limits);
+        self.peer_memory_limits.retain(|id, _| driver.members().get(*id).is_some());
         let reached = || driver.members().voter_ids().filter(|id| !survey.unreached.contains(id));
         let is_starting = !self.serving.may_serve();
         // After a restart of all members, the first to serve must not count on the others.
@@ -120,6 +134,7 @@ impl Health {
             has_leases_max,
             disk: driver.disks().state(),
             reached_voters,
+            memory_limit: Some(settings.bounds.memory_limit),
         };
         world.report_condition(self.condition);
         let tolerates_stall =

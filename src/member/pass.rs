@@ -59,6 +59,8 @@ impl<W: World> Member<W> {
         let can_renew_leases = self.health.can_renew_leases && !self.driver.awaits_memory();
         let lease_time = self.settings.election_timeout / 2 * u32::from(can_renew_leases);
         self.leases.lessor.run_clock_for(pass_begun_at, lease_time);
+        let oldest_read_at = self.driver.oldest_read().map(|reader| reader.arrived_at);
+        self.leases.lessor.set_oldest_request(pass_begun_at, oldest_read_at);
         if self.world.supersession().is_some() {
             self.driver.halt();
         }
@@ -409,6 +411,7 @@ impl<W: World> Member<W> {
             missing_snapshot_bytes: self.upkeep.space.missing_snapshot_bytes(),
             refuses_growth: self.health.refuses_growth,
             refuses_leases: self.health.refuses_leases,
+            smallest_memory_limit: self.health.smallest_memory_limit(&self.settings),
             awaits_checkpoint: self.health.is_out_of_memory,
             is_disk_stalled: self.driver.disks().is_stalled(),
             slow_disks: self.driver.disks().slow().clone(),

@@ -87,7 +87,8 @@ impl Proposals {
         let mut joined = self.queue.pop_front()?;
         while let Some(next) = self.queue.pop_front_if(|next| {
             joined.batch.byte_len() + next.batch.byte_len() <= bounds.entry_bytes
-                && joined.batch.items() + next.batch.items() <= bounds.entry_items
+                && joined.batch.len() + next.batch.len() <= bounds.entry_requests
+                && joined.batch.items() + next.batch.items() <= limits::BATCH_ITEMS_MAX
         }) {
             joined.batch.join(next.batch);
             joined.parts.extend(next.parts);
@@ -289,7 +290,7 @@ mod tests {
         let now = Instant::now();
         (1..=4)
             .for_each(|key| proposals.push(now, BatchOwner::Shard { shard: 0, key }, batch(key)));
-        let bounds = WorkBounds { entry_items: 6, ..WorkBounds::default() };
+        let bounds = WorkBounds { entry_requests: 6, ..WorkBounds::default() };
         let first = proposals.join(bounds).unwrap();
         assert_eq!((owners(&first.parts), first.batch.len()), (vec![1, 2, 3], 6));
         assert_eq!(proposals.queued_requests(), 4);
@@ -304,12 +305,12 @@ mod tests {
         let mut proposals = Proposals::default();
         for key in 1..=3 {
             let mut batch = BatchBuilder::default();
-            // Two empty operations.
-            batch.append(CommandKind::Txn, &Bytes::from_static(&[0x12, 0, 0x12, 0]));
+            let empty_operations = [0x12, 0].repeat(6000);
+            batch.append(CommandKind::Txn, &empty_operations.into());
             proposals.push(Instant::now(), BatchOwner::Shard { shard: 0, key }, batch);
         }
-        let first = proposals.join(WorkBounds { entry_items: 8, ..WorkBounds::default() }).unwrap();
-        assert_eq!((owners(&first.parts), first.batch.items()), (vec![1, 2], 6));
+        let first = proposals.join(WorkBounds::default()).unwrap();
+        assert_eq!((owners(&first.parts), first.batch.items()), (vec![1, 2], 12_002));
     }
 
     #[test]

@@ -29,6 +29,8 @@ pub struct Published {
     pub refuses_growth: bool,
     /// Whether grants are refused, because a voter has no memory for further leases.
     pub refuses_leases: bool,
+    /// The smallest `--memory-limit` in the cluster, as far as this member knows.
+    pub smallest_memory_limit: u64,
     /// Whether this member rejects writes until a checkpoint has freed memory.
     pub awaits_checkpoint: bool,
     /// Whether a write to the log has taken a whole tick. A page that is not in memory may then
@@ -61,6 +63,7 @@ impl Published {
             missing_snapshot_bytes,
             refuses_growth,
             refuses_leases,
+            smallest_memory_limit,
             awaits_checkpoint,
             is_disk_stalled,
             slow_disks,
@@ -79,6 +82,7 @@ impl Published {
             && *missing_snapshot_bytes == other.missing_snapshot_bytes
             && *refuses_growth == other.refuses_growth
             && *refuses_leases == other.refuses_leases
+            && *smallest_memory_limit == other.smallest_memory_limit
             && *awaits_checkpoint == other.awaits_checkpoint
             && *is_disk_stalled == other.is_disk_stalled
             && *slow_disks == other.slow_disks
@@ -102,6 +106,7 @@ impl Published {
             missing_snapshot_bytes: 0,
             refuses_growth: false,
             refuses_leases: false,
+            smallest_memory_limit: u64::MAX,
             awaits_checkpoint: false,
             is_disk_stalled: false,
             slow_disks: Arc::default(),

@@ -66,7 +66,7 @@ pub struct FailoverSettings {
 #[derive(Clone, Copy, Debug)]
 pub struct WorkBounds {
     pub entry_bytes: usize,
-    pub entry_items: usize,
+    pub entry_requests: usize,
     /// Units of work that a pass spends on applying entries ([`limits::APPLY_WORK_PER_PASS`]). At
     /// least 1.
     pub apply_work: usize,
@@ -79,6 +79,8 @@ pub struct WorkBounds {
     /// The memory in which a leader times the leases. The cluster grants no more than fit on each
     /// of its voters.
     pub lease_bytes: u64,
+    /// `--memory-limit`. The cluster takes no request that is too large for its smallest one.
+    pub memory_limit: u64,
     /// For a raft entry of at least this size, another thread [decodes it and looks up its
     /// keys](crate::prefetch) in advance.
     pub prepared_bytes: usize,
@@ -97,11 +99,12 @@ impl Default for WorkBounds {
     fn default() -> Self {
         Self {
             entry_bytes: limits::BATCH_BYTES,
-            entry_items: limits::BATCH_ITEMS_MAX,
+            entry_requests: limits::BATCH_REQUESTS_MAX,
             apply_work: limits::APPLY_WORK_PER_PASS,
             heap_bytes: limits::CHECKPOINT_HEAP_BYTES,
             spill_bytes: u64::MAX,
             lease_bytes: u64::MAX,
+            memory_limit: u64::MAX,
             prepared_bytes: 8 << 10,
             log_bytes: 24 << 20,
             obsolete_bytes: 1 << 20,

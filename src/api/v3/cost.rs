@@ -26,6 +26,8 @@ use crate::node::{Serve, Tasks};
 
 /// A transaction with at most this many operations and compares is no larger than other calls.
 const UNCOUNTED_ITEMS_MAX: usize = 4;
+/// Every member decodes a transaction to apply it, and must keep most of its memory for other things.
+const MEMORY_PER_APPLIED_ITEM: u64 = 2 * OPERATION_BYTES as u64;
 
 // Light transactions are admitted without `count_txn` and its depth check, so they must be too
 // small to exceed `DEPTH_MAX`.
@@ -95,6 +97,11 @@ fn take_or_wait<N: Tasks>(
     let too_many = move || too_many_items(items, items_max, "the member's --memory-limit");
     if items > items_max {
         call.reply.fail(too_many());
+        return None;
+    }
+    let applied_max = (node.published().smallest_memory_limit / MEMORY_PER_APPLIED_ITEM) as usize;
+    if items > applied_max {
+        call.reply.fail(too_many_items(items, applied_max, "another member's --memory-limit"));
         return None;
     }
     if let Some(grant) = account.try_take(Kind::Work, bytes) {

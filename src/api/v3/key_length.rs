@@ -9,8 +9,7 @@ use urd_rpc::status::{Code, Status};
 
 use crate::node::StateAccess;
 
-/// With the pool's share, this gives a 1024th of the memory limit.
-const POOL_BYTES_PER_KEY_BYTE: usize = 448;
+const MEMORY_PER_KEY_BYTE: u64 = 1024;
 /// The first 60 MiB of the limit do not count, because a busy member needs them anyway.
 const UNCOUNTED_BYTES: usize = 60 << 10;
 /// What the smallest memory limit allows.
@@ -21,13 +20,13 @@ pub(super) fn check_put(node: &impl StateAccess, put: &PutRequest) -> Result<(),
     if put.key.len() <= ALWAYS_ALLOWED_BYTES {
         return Ok(());
     }
-    let share = node.state().account.pool().capacity() / POOL_BYTES_PER_KEY_BYTE;
+    let share = (node.published().smallest_memory_limit / MEMORY_PER_KEY_BYTE) as usize;
     let bytes_max = share.saturating_sub(UNCOUNTED_BYTES).max(ALWAYS_ALLOWED_BYTES);
     if put.key.len() <= bytes_max {
         return Ok(());
     }
     let text = format!(
-        "urd: the key is longer than {bytes_max} bytes; shorten it, or raise --memory-limit"
+        "urd: the key is longer than {bytes_max} bytes; shorten it, or raise the smallest --memory-limit"
     );
     Err(Status::new(Code::InvalidArgument, text))
 }

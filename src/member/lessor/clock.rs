@@ -1,6 +1,6 @@
 //! The time of leases, which stands still while their holders cannot renew them.
 
-use std::ops::Add;
+use std::ops::{Add, Sub};
 use std::time::{Duration, Instant};
 
 /// Nanoseconds on a [`LeaseClock`].
@@ -26,6 +26,14 @@ impl Add<Duration> for LeaseTime {
 
     fn add(self, duration: Duration) -> Self {
         Self(self.0.saturating_add(duration.as_nanos().try_into().unwrap_or(u64::MAX)))
+    }
+}
+
+impl Sub<Duration> for LeaseTime {
+    type Output = Self;
+
+    fn sub(self, duration: Duration) -> Self {
+        Self(self.0.saturating_sub(duration.as_nanos().try_into().unwrap_or(u64::MAX)))
     }
 }
 

@@ -47,6 +47,9 @@
 //! still while the leader's process is paused. Here `now` is the member's time, and `time` that of
 //! the leases.
 //!
+//! A renewal waits until earlier entries are applied, which takes seconds on an overloaded leader.
+//! So expiry is decided only up to the time at which the oldest waiting request arrived.
+//!
 //! # Held leases
 //!
 //! After a migration, etcd may still renew a [held](urd_store::migration::Hold) lease. Such a lease
@@ -124,6 +127,8 @@ pub(crate) struct Lessor<A> {
     /// not run.
     term: Option<Term>,
     clock: LeaseClock,
+    /// Leases that end after this time may have a renewal that has arrived and still waits.
+    decided_until: LeaseTime,
     leases: LeaseTable,
     loading: Option<Loading>,
     /// Requests for leases that may not be loaded yet.
@@ -153,6 +158,7 @@ impl<A> Lessor<A> {
             writes_checkpoints,
             term: None,
             clock: LeaseClock::new(now),
+            decided_until: LeaseTime::NEVER,
             leases: LeaseTable::new(),
             loading: None,
             awaiting_load: Vec::new(),
@@ -261,6 +267,20 @@ impl<A> Lessor<A> {
         self.clock.run_for(now, duration);
     }
 
+    /// Sets when the oldest request arrived that has not reached [`Self::handle_request`] yet.
+    pub(crate) fn set_oldest_request(&mut self, now: Instant, arrived_at: Option<Instant>) {
+        self.decided_until = arrived_at.map_or(LeaseTime::NEVER, |arrived_at| {
+            let arrival = self.clock.at(now) - now.saturating_duration_since(arrived_at);
+            // An expired lease must stay expired.
+            arrival.max(self.expiry_time(now))
+        });
+    }
+
+    /// The time by which a lease counts as expired.
+    fn expiry_time(&self, now: Instant) -> LeaseTime {
+        self.clock.at(now).min(self.decided_until)
+    }
+
     pub(crate) fn apply_change(&mut self, now: Instant, change: LeaseChange) {
         let time = self.clock.at(now);
         match change {
@@ -337,10 +357,10 @@ impl<A> Lessor<A> {
     /// Gives a lease its whole TTL again. If it has a checkpoint, the response waits briefly for
     /// that to be cleared.
     fn renew(&mut self, now: Instant, sender: A, id: LeaseId) {
-        let time = self.clock.at(now);
+        let (time, expiry_time) = (self.clock.at(now), self.expiry_time(now));
         let interval = self.checkpoint_interval_min();
         let lease = self.leases.update(id, |lease| {
-            if !lease.has_expired(time) {
+            if !lease.has_expired(expiry_time) {
                 lease.restart_ttl(time);
                 lease.was_renewed = true;
                 lease.schedule_checkpoint(time, interval);
@@ -431,7 +451,7 @@ impl<A> Lessor<A> {
     }
 
     fn last_tick(&self, now: Instant) -> LeaseTime {
-        self.clock.at(now).rounded_down(TIMER_RESOLUTION)
+        self.expiry_time(now).rounded_down(TIMER_RESOLUTION)
     }
 
     /// Whether [`Self::fire_due_timers`] has anything to do.

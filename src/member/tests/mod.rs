@@ -19,6 +19,7 @@ use urd_store::command::{BatchBuilder, Command, MemberAdd};
 use self::cluster::{ELECTION_TIMEOUT, Node, SEGMENT_BYTES, deliver, led_by_1, sole_leader};
 use crate::condition::{Condition, DiskState};
 use crate::defragmentation::DefragmentationStatus;
+use crate::lease_request::LeaseRequest;
 use crate::peer_events::PeerEvents;
 use crate::peer_request::PeerResponse;
 use crate::{Member, MemberEvent, PeerEvent, ShardRequest, ShardResponse, World, snapshots};
@@ -411,4 +412,37 @@ fn grants_are_refused_while_the_leases_fill_their_memory() {
         node.member.health.refuses_leases
     });
     assert_eq!(refuses_after, [false, false, true, false]);
+}
+
+#[test]
+fn a_renewal_counts_from_its_arrival_while_entries_wait_to_be_applied() {
+    let mut node = sole_leader();
+    for id in [1, 2] {
+        node.propose(&Command::LeaseGrant(LeaseGrantRequest { id, ttl: 5 }));
+    }
+    node.member.tick();
+    // The put is committed, and waits for its pages.
+    node.world().has_memory_pressure.set(true);
+    node.world().holds_jobs.set(true);
+    node.propose(&put(0));
+    let request = ShardRequest::Leases(vec![(9, LeaseRequest::Renew(LeaseId(1)))]);
+    node.receive(MemberEvent::Request { shard: 0, request });
+    node.world().shard_responses.take();
+    node.run_for(Duration::from_secs(6));
+    assert!(node.world().shard_responses.take().is_empty());
+    node.world().holds_jobs.set(false);
+    node.run_for(Duration::from_secs(1));
+    let exists = |id| node.member.driver.published().lease(LeaseId(id)).unwrap().is_some();
+    assert_eq!([1, 2].map(exists), [true, false]);
+}
+
+#[test]
+fn the_smallest_memory_limit_counts_while_its_member_is_away() {
+    let mut nodes = led_by_1();
+    let Node { member, .. } = &mut nodes[0];
+    for silent in [None, Some(MemberId(2))] {
+        member.world.silent.set(silent);
+        member.tick();
+        assert_eq!(member.health.smallest_memory_limit(&member.settings), 2 << 30);
+    }
 }

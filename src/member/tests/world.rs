@@ -155,6 +155,7 @@ impl World for TestWorld {
             condition: Some(Condition {
                 is_serving: true,
                 reached_voters: 3,
+                memory_limit: Some(member.0 << 30),
                 ..Condition::default()
             }),
         })

@@ -328,7 +328,8 @@ impl LogExecutor {
     fn bounds(&self) -> WorkBounds {
         let heap_bytes = limits::checkpoint_heap_bytes(self.shared.memory_plan.store_changes);
         let lease_bytes = self.shared.memory_plan.leases;
-        WorkBounds { heap_bytes, lease_bytes, ..WorkBounds::default() }
+        let memory_limit = self.shared.memory_plan.limit;
+        WorkBounds { heap_bytes, lease_bytes, memory_limit, ..WorkBounds::default() }
     }
 
     fn member_settings(&self) -> MemberSettings {

@@ -158,6 +158,7 @@ impl Process {
             missing_snapshot_bytes: 0,
             refuses_growth: false,
             refuses_leases: false,
+            smallest_memory_limit: u64::MAX,
             awaits_checkpoint: false,
             is_disk_stalled: false,
             slow_disks: Arc::default(),
@@ -516,7 +517,7 @@ fn member_settings(
         slow_request: election_timeout,
         bounds: member::WorkBounds {
             entry_bytes: ENTRY_BYTES,
-            entry_items: if is_one { 1 } else { settings.batch_max },
+            entry_requests: if is_one { 1 } else { settings.batch_max },
             apply_work: settings.apply_work(),
             // Entries that other threads prepare alternate with smaller ones.
             prepared_bytes: 48,
