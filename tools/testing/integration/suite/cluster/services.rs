@@ -136,3 +136,24 @@ async fn etcdctl_prints_a_cluster_as_with_etcd() {
         assert_eq!(urd, etcd);
     }
 }
+
+#[tokio::test]
+async fn no_member_takes_a_request_that_is_too_large_for_another() {
+    let flags = ["--memory-limit=1GiB", "--max-txn-ops=100000"];
+    let mut cluster = Cluster::start(Program::Subject, 3, &flags);
+    let names = cluster.names();
+    let mut client = cluster.client(&names[0]).await;
+    let long_key = put_request(&"k".repeat(5000), b"");
+    client.put(long_key.clone()).await.expect("all members have enough memory");
+    cluster.stop(&names[1]);
+    cluster.launch_with(&names[1], &["--memory-limit=64MiB"]);
+    let refusal = async {
+        while !client.put(long_key.clone()).await.is_err_and(|it| it.message().contains("4096")) {
+            tokio::time::sleep(std::time::Duration::from_millis(50)).await;
+        }
+    };
+    tokio::time::timeout(SETTLE_TIMEOUT, refusal).await.expect("the long key is refused");
+    let success = vec![pb::RequestOp::default(); 70_000];
+    let error = client.txn(pb::TxnRequest { success, ..Default::default() }).await.unwrap_err();
+    assert!(error.message().ends_with("another member's --memory-limit allows 65536"), "{error}");
+}
