@@ -307,12 +307,13 @@ fn leases_are_kept_alive(program: Program) {
                 .call("/etcdserverpb.Lease/LeaseLeases", pb::LeaseLeasesRequest {})
                 .await
                 .expect("list leases");
-            listed.leases.len()
+            listed.leases.iter().map(|lease| lease.id).collect::<Vec<_>>()
         };
+        // These may expire meanwhile.
         let before = leases(client).await;
         let report = report(server, line);
         assert_eq!(report.kinds(), [("keepalive", 200), ("lease-grant", 12)].into());
-        assert_eq!(leases(client).await, before + 12);
+        assert_eq!(leases(client).await.iter().filter(|id| !before.contains(id)).count(), 12);
     });
 }
 

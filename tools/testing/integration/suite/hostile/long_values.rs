@@ -237,7 +237,7 @@ async fn crowds_that_read_long_keys_or_hash_a_long_value_are_all_served() {
         client.put(key(bytes)).await.expect("a put");
     }
     let refusal = client.put(key(bytes_max + 1)).await.expect_err("a key that is too long");
-    assert!(refusal.message().contains("raise --memory-limit"), "{refusal}");
+    assert!(refusal.message().contains("smallest --memory-limit"), "{refusal}");
     client.put(put_request("value", &incompressible(500_000))).await.expect("a put");
     client.put(put_request("later", b"")).await.expect("a put");
     let get = pb::request_op::Request::RequestRange(prefix_request("k"));
