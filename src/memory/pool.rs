@@ -10,7 +10,7 @@ use super::waiters::{Claim, Ticket, Waiters};
 
 /// An account leaves free this many times what it holds, up to a quarter of the room.
 const LEFT_PER_HELD: usize = 4;
-/// While it is the turn of the oldest waiter, others get no more than this fraction of the room.
+/// While it is one waiter's turn, others get no more than this fraction of the room.
 const MODEST_DIVISOR: usize = 64;
 
 #[derive(Debug)]
@@ -22,7 +22,7 @@ pub struct Pool {
     waiters: Mutex<Waiters>,
     /// Mirror `waiters`, so that taking and returning memory needs no lock while nobody waits.
     waiter_count: AtomicUsize,
-    is_turn_of_oldest: Amounts<AtomicBool>,
+    is_somebodys_turn: Amounts<AtomicBool>,
     /// The work that calls keep while they wait for more.
     kept_by_waiters: AtomicUsize,
     refusals: AtomicU64,
@@ -65,7 +65,7 @@ impl Pool {
             used: Amounts::default(),
             waiters: Mutex::default(),
             waiter_count: AtomicUsize::new(0),
-            is_turn_of_oldest: Amounts::default(),
+            is_somebodys_turn: Amounts::default(),
             kept_by_waiters: AtomicUsize::new(0),
             refusals: AtomicU64::new(0),
         }
@@ -195,7 +195,7 @@ impl Pool {
         let room = self.room(kind).max(bytes + bytes / 2);
         let must_yield = claim == Claim::Ordinary
             && held + bytes > room / MODEST_DIVISOR
-            && self.is_turn_of_oldest[kind].load(Relaxed);
+            && self.is_somebodys_turn[kind].load(Relaxed);
         fits_pool && !must_yield && self.used(kind) + bytes + left.min(room / 4) <= room
     }
 
@@ -259,7 +259,7 @@ impl Pool {
         let outcome = change(&mut waiters);
         self.waiter_count.store(waiters.len(), SeqCst);
         let wakers = Kind::ALL.map(|kind| {
-            self.is_turn_of_oldest[kind].store(waiters.in_turn(kind).is_some(), Relaxed);
+            self.is_somebodys_turn[kind].store(waiters.in_turn(kind).is_some(), Relaxed);
             waiters.next_to_wake(kind, |held, bytes, claim| self.permits(kind, held, bytes, claim))
         });
         drop(waiters);
@@ -272,9 +272,9 @@ impl Pool {
     }
 
     pub(super) fn claim_of(&self, ticket: Ticket) -> Claim {
-        let is_oldest = self.is_turn_of_oldest[ticket.kind].load(Relaxed)
+        let is_in_turn = self.is_somebodys_turn[ticket.kind].load(Relaxed)
             && self.waiters().in_turn(ticket.kind) == Some(ticket);
-        if is_oldest { Claim::Oldest } else { Claim::Ordinary }
+        if is_in_turn { Claim::InTurn } else { Claim::Ordinary }
     }
 
     /// The number of grants of `kind` that wait. A connection may have more calls behind its first.

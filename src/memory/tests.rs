@@ -178,6 +178,29 @@ fn smaller_grants_do_not_starve_a_large_one() {
 }
 
 #[test]
+fn a_new_client_passes_a_stalled_crowd_at_whichever_tick_memory_becomes_free() {
+    for phase in 0..6 {
+        let pool = pool();
+        let mut stalled = fill(&pool, Kind::Requests, 2 * MIB);
+        let task = |_| Task::new(&Account::new(&pool, 0), Kind::Requests, 2 * MIB);
+        let mut waiting: Vec<_> = (0..100).map(task).collect();
+        assert!(waiting.iter_mut().all(|task| !task.is_granted()));
+        let mut new = task(0);
+        assert!(!new.is_granted());
+        let began_at = Instant::now();
+        let is_served = (1..=18).any(|tick| {
+            pool.tick(began_at + tick * TICK, TICK);
+            if tick % 6 == phase {
+                stalled.pop();
+            }
+            waiting.iter_mut().for_each(|task| _ = task.is_granted());
+            new.is_granted()
+        });
+        assert!(is_served, "phase {phase}");
+    }
+}
+
+#[test]
 fn the_reaper_ends_the_longest_stall_of_the_kind_that_somebody_has_waited_for() {
     let pool = pool();
     let _crowd = fill(&pool, Kind::Requests, MIB);

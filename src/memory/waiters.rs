@@ -1,7 +1,9 @@
 //! The order of the grants that wait for memory.
 //!
 //! The smallest goes first, and among equals the newest, so that a new client does not wait for a
-//! crowd of stalled ones. Every few ticks it is the turn of the oldest, so that none starves.
+//! crowd of stalled ones. Every few ticks it is the turn of the oldest, so that none starves. Stalled
+//! clients are ended by the same ticks, so their memory could always become free in such a turn.
+//! Therefore the oldest is never served twice in a row: the turn in between goes to the smallest.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -16,15 +18,15 @@ use super::kind::{Amounts, Kind};
 
 /// A waiter is *overdue* after this many ticks.
 const PATIENCE_TICKS: u64 = 2;
-/// One tick in this many belongs to the oldest waiter, if that is overdue.
+/// One tick in this many belongs to one overdue waiter.
 const TICKS_PER_TURN: u64 = 3;
 
 /// Who asks for memory, which decides how much must stay free.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Claim {
     Ordinary,
-    /// The oldest waiter, in its turn.
-    Oldest,
+    /// The waiter whose turn it is.
+    InTurn,
     /// The bytes exist already, so they may exceed the room of their kind.
     Existing,
 }
@@ -50,6 +52,7 @@ pub(super) struct Waiters {
     queue: BTreeMap<Ticket, Waiter>,
     last_number: u64,
     in_turn: Amounts<Option<Ticket>>,
+    is_smallest_next: Amounts<bool>,
     tick: u64,
     ticked_at: Option<Instant>,
 }
@@ -85,8 +88,11 @@ impl Waiters {
     }
 
     pub(super) fn leave(&mut self, ticket: Ticket) {
-        self.queue.remove(&ticket);
-        self.in_turn[ticket.kind].take_if(|in_turn| *in_turn == ticket);
+        let kind = ticket.kind;
+        let was_in_turn = self.in_turn[kind].take_if(|in_turn| *in_turn == ticket).is_some();
+        if self.queue.remove(&ticket).is_some_and(|waiter| self.is_overdue(&waiter)) {
+            self.is_smallest_next[kind] = was_in_turn && !self.is_smallest_next[kind];
+        }
     }
 
     pub(super) fn of(&self, kind: Kind) -> impl Iterator<Item = (&Ticket, &Waiter)> {
@@ -95,8 +101,11 @@ impl Waiters {
     }
 
     pub(super) fn overdue(&self, kind: Kind) -> impl Iterator<Item = Ticket> {
-        let is_overdue = |waiter: &Waiter| self.tick - waiter.since_tick >= PATIENCE_TICKS;
-        self.of(kind).filter(move |(_, waiter)| is_overdue(waiter)).map(|(ticket, _)| *ticket)
+        self.of(kind).filter(|(_, waiter)| self.is_overdue(waiter)).map(|(ticket, _)| *ticket)
+    }
+
+    fn is_overdue(&self, waiter: &Waiter) -> bool {
+        self.tick - waiter.since_tick >= PATIENCE_TICKS
     }
 
     pub(super) fn in_turn(&self, kind: Kind) -> Option<Ticket> {
@@ -114,13 +123,13 @@ impl Waiters {
             let waiter = &self.queue[ticket];
             waiter.waker.is_some() && permits(waiter.holdings.charged(kind), ticket.bytes, claim)
         };
-        let oldest = self.in_turn[kind].filter(|ticket| passes(ticket, Claim::Oldest));
+        let in_turn = self.in_turn[kind].filter(|ticket| passes(ticket, Claim::InTurn));
         let smallest = || {
             let tickets = self.of(kind).map(|(ticket, _)| *ticket);
             let mut small = tickets.take_while(|it| permits(0, it.bytes, Claim::Ordinary));
             small.find(|ticket| passes(ticket, Claim::Ordinary))
         };
-        let next = oldest.or_else(smallest)?;
+        let next = in_turn.or_else(smallest)?;
         self.queue.get_mut(&next)?.waker.take()
     }
 
@@ -132,7 +141,11 @@ impl Waiters {
         self.tick += 1;
         let is_turn = self.tick.is_multiple_of(TICKS_PER_TURN);
         self.in_turn = Amounts::from_fn(|kind| {
-            let oldest = self.overdue(kind).max_by_key(|ticket| ticket.number).filter(|_| is_turn);
+            let mut overdue = self.overdue(kind).take_while(|_| is_turn);
+            if self.is_smallest_next[kind] {
+                return overdue.next();
+            }
+            let oldest = overdue.max_by_key(|ticket| ticket.number);
             RarePath::TurnOfOldestWaiter.mark_test_coverage_if(oldest.is_some());
             oldest
         });
