@@ -43,8 +43,12 @@ impl ObservedHistory {
         view: &View,
         may_be_damaged: bool,
     ) -> Result<(), String> {
-        let events = self.new_events(view, may_be_damaged);
-        self.extend(view, events.map_err(|damage| format!("member {member}: {damage}"))?)?;
+        match self.new_events(view, may_be_damaged) {
+            Ok(events) => self.extend(view, events)?,
+            // A long entry has written its changes to a file. Another member will show them.
+            Err(_) if may_be_damaged => return Ok(()),
+            Err(damage) => return Err(format!("member {member}: {damage}")),
+        }
         let index = view.applied();
         if !index.0.is_multiple_of(COMPARE_EVERY) {
             return Ok(());
@@ -76,8 +80,7 @@ impl ObservedHistory {
         for_each_change(view, next..view.revision().next(), usize::MAX, |change| {
             let revision = change.revision().0;
             let found = match event(view, change, true) {
-                // The change itself is still in the heap, but the version before it may be in a
-                // file.
+                // The change itself is usually in the heap, and the version before it in a file.
                 Err(_) if may_be_damaged => {
                     let known = self.events.iter().map(|(_, events)| events);
                     let earlier = known.chain(events.range(..revision).map(|(_, events)| events));
