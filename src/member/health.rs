@@ -62,6 +62,10 @@ impl Health {
         self.peer_memory_limits.values().copied().fold(settings.bounds.memory_limit, u64::min)
     }
 
+    pub(super) fn knows_all_memory_limits(&self, members: &Members) -> bool {
+        self.peer_memory_limits.len() + 1 >= members.len()
+    }
+
     /// Updates this member's condition, reports it to the peers, and gives the driver the
     /// conditions of all members.
     pub(super) fn update_condition<W: World>(

@@ -412,6 +412,7 @@ impl<W: World> Member<W> {
             refuses_growth: self.health.refuses_growth,
             refuses_leases: self.health.refuses_leases,
             smallest_memory_limit: self.health.smallest_memory_limit(&self.settings),
+            knows_all_memory_limits: self.health.knows_all_memory_limits(self.driver.members()),
             awaits_checkpoint: self.health.is_out_of_memory,
             is_disk_stalled: self.driver.disks().is_stalled(),
             slow_disks: self.driver.disks().slow().clone(),

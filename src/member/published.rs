@@ -31,6 +31,8 @@ pub struct Published {
     pub refuses_leases: bool,
     /// The smallest `--memory-limit` in the cluster, as far as this member knows.
     pub smallest_memory_limit: u64,
+    /// Whether all other members have reported theirs.
+    pub knows_all_memory_limits: bool,
     /// Whether this member rejects writes until a checkpoint has freed memory.
     pub awaits_checkpoint: bool,
     /// Whether a write to the log has taken a whole tick. A page that is not in memory may then
@@ -64,6 +66,7 @@ impl Published {
             refuses_growth,
             refuses_leases,
             smallest_memory_limit,
+            knows_all_memory_limits,
             awaits_checkpoint,
             is_disk_stalled,
             slow_disks,
@@ -83,6 +86,7 @@ impl Published {
             && *refuses_growth == other.refuses_growth
             && *refuses_leases == other.refuses_leases
             && *smallest_memory_limit == other.smallest_memory_limit
+            && *knows_all_memory_limits == other.knows_all_memory_limits
             && *awaits_checkpoint == other.awaits_checkpoint
             && *is_disk_stalled == other.is_disk_stalled
             && *slow_disks == other.slow_disks
@@ -107,6 +111,7 @@ impl Published {
             refuses_growth: false,
             refuses_leases: false,
             smallest_memory_limit: u64::MAX,
+            knows_all_memory_limits: true,
             awaits_checkpoint: false,
             is_disk_stalled: false,
             slow_disks: Arc::default(),

@@ -8,7 +8,7 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use urd_base::error::Rejected;
-use urd_base::limits::PROXIED_TXN_ITEMS_MAX;
+use urd_base::limits::{MEMORY_LIMIT_MIN, PROXIED_TXN_ITEMS_MAX};
 use urd_memory::{Grant, Kind};
 use urd_proto::etcdserverpb::TxnRequest;
 use urd_proto::etcdserverpb::request_op::Request;
@@ -99,9 +99,15 @@ fn take_or_wait<N: Tasks>(
         call.reply.fail(too_many());
         return None;
     }
-    let applied_max = (node.published().smallest_memory_limit / MEMORY_PER_APPLIED_ITEM) as usize;
+    let published = node.published();
+    let (memory_limit, limit_source) = if published.knows_all_memory_limits {
+        (published.smallest_memory_limit, "another member's --memory-limit")
+    } else {
+        (MEMORY_LIMIT_MIN, "a member that is down or not yet upgraded")
+    };
+    let applied_max = (memory_limit / MEMORY_PER_APPLIED_ITEM) as usize;
     if items > applied_max {
-        call.reply.fail(too_many_items(items, applied_max, "another member's --memory-limit"));
+        call.reply.fail(too_many_items(items, applied_max, limit_source));
         return None;
     }
     if let Some(grant) = account.try_take(Kind::Work, bytes) {

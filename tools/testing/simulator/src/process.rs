@@ -159,6 +159,7 @@ impl Process {
             refuses_growth: false,
             refuses_leases: false,
             smallest_memory_limit: u64::MAX,
+            knows_all_memory_limits: true,
             awaits_checkpoint: false,
             is_disk_stalled: false,
             slow_disks: Arc::default(),

@@ -154,6 +154,13 @@ async fn no_member_takes_a_request_that_is_too_large_for_another() {
     };
     tokio::time::timeout(SETTLE_TIMEOUT, refusal).await.expect("the long key is refused");
     let success = vec![pb::RequestOp::default(); 70_000];
-    let error = client.txn(pb::TxnRequest { success, ..Default::default() }).await.unwrap_err();
+    let txn = pb::TxnRequest { success, ..Default::default() };
+    let error = client.txn(txn.clone()).await.unwrap_err();
     assert!(error.message().ends_with("another member's --memory-limit allows 65536"), "{error}");
+
+    cluster.stop(&names[1]);
+    cluster.stop(&names[0]);
+    cluster.restart(&names[0]);
+    let error = cluster.client(&names[0]).await.txn(txn).await.unwrap_err();
+    assert!(error.message().ends_with("is down or not yet upgraded allows 65536"), "{error}");
 }
