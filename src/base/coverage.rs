@@ -127,7 +127,7 @@ rare_paths! {
     }
     "src/memory" {
         WaitForMemory: "A grant waits for memory.",
-        TurnOfOldestWaiter: "Others yield to the grant that has waited longest.",
+        TurnOfFavoredWaiter: "Others yield to a grant that has waited long.",
         WorkStartedAgain: "A sort or a listing frees what it has, and waits for a larger grant.",
         StalledClientEnded: "The reaper ends a client that holds memory without progress.",
     }

@@ -18,6 +18,8 @@ pub struct Grant {
     account: Account,
     kind: Kind,
     bytes: usize,
+    /// For a request, when it was granted.
+    since_tick: u64,
     /// Its place in the pool's queue, while it waits. Most grants never do.
     ticket: Option<Box<Ticket>>,
 }
@@ -60,7 +62,7 @@ impl Account {
 impl Grant {
     #[inline]
     fn new(account: Account, kind: Kind) -> Self {
-        Self { account, kind, bytes: 0, ticket: None }
+        Self { account, kind, bytes: 0, since_tick: 0, ticket: None }
     }
 
     #[inline]
@@ -105,6 +107,14 @@ impl Grant {
     fn resize_as(&mut self, bytes: usize, claim: Claim) -> bool {
         if bytes > self.bytes && !self.account.grow(self.kind, bytes - self.bytes, claim) {
             return false;
+        }
+        if self.kind == Kind::Requests {
+            let pool = self.account.pool();
+            if self.bytes == 0 {
+                self.since_tick = pool.ticks();
+            } else if bytes < self.bytes {
+                pool.save_for_favored(self.bytes - bytes, self.since_tick);
+            }
         }
         if bytes < self.bytes {
             self.account.shrink(self.kind, self.bytes - bytes);

@@ -10,8 +10,10 @@ use super::waiters::{Claim, Ticket, Waiters};
 
 /// An account leaves free this many times what it holds, up to a quarter of the room.
 const LEFT_PER_HELD: usize = 4;
-/// While it is one waiter's turn, others get no more than this fraction of the room.
+/// While it is the turn of the favored waiter, others get no more than this fraction of the room.
 const MODEST_DIVISOR: usize = 64;
+/// A request that keeps its grant for this many ticks is slow.
+const SLOW_TICKS: u64 = 2;
 
 #[derive(Debug)]
 pub struct Pool {
@@ -22,7 +24,9 @@ pub struct Pool {
     waiters: Mutex<Waiters>,
     /// Mirror `waiters`, so that taking and returning memory needs no lock while nobody waits.
     waiter_count: AtomicUsize,
-    is_somebodys_turn: Amounts<AtomicBool>,
+    is_turn_of_favored: Amounts<AtomicBool>,
+    saved_for_request: AtomicUsize,
+    ticks: AtomicU64,
     /// The work that calls keep while they wait for more.
     kept_by_waiters: AtomicUsize,
     refusals: AtomicU64,
@@ -65,7 +69,9 @@ impl Pool {
             used: Amounts::default(),
             waiters: Mutex::default(),
             waiter_count: AtomicUsize::new(0),
-            is_somebodys_turn: Amounts::default(),
+            is_turn_of_favored: Amounts::default(),
+            saved_for_request: AtomicUsize::new(0),
+            ticks: AtomicU64::new(0),
             kept_by_waiters: AtomicUsize::new(0),
             refusals: AtomicU64::new(0),
         }
@@ -195,8 +201,14 @@ impl Pool {
         let room = self.room(kind).max(bytes + bytes / 2);
         let must_yield = claim == Claim::Ordinary
             && held + bytes > room / MODEST_DIVISOR
-            && self.is_somebodys_turn[kind].load(Relaxed);
-        fits_pool && !must_yield && self.used(kind) + bytes + left.min(room / 4) <= room
+            && self.is_turn_of_favored[kind].load(Relaxed);
+        let saved = if kind == Kind::Requests { self.saved_for_request.load(Relaxed) } else { 0 };
+        let left_in_room = match claim {
+            Claim::Favored if saved >= bytes => 0,
+            Claim::Favored => left.min(room / 4),
+            _ => left.min(room / 4) + saved,
+        };
+        fits_pool && !must_yield && self.used(kind) + bytes + left_in_room <= room
     }
 
     /// The inverse of the rule: the most that an account with `held` bytes may get of `room`.
@@ -258,8 +270,9 @@ impl Pool {
         let mut waiters = self.waiters();
         let outcome = change(&mut waiters);
         self.waiter_count.store(waiters.len(), SeqCst);
+        self.saved_for_request.store(waiters.saved_for_request(), Relaxed);
         let wakers = Kind::ALL.map(|kind| {
-            self.is_somebodys_turn[kind].store(waiters.in_turn(kind).is_some(), Relaxed);
+            self.is_turn_of_favored[kind].store(waiters.is_turn_of_favored(kind), Relaxed);
             waiters.next_to_wake(kind, |held, bytes, claim| self.permits(kind, held, bytes, claim))
         });
         drop(waiters);
@@ -272,9 +285,25 @@ impl Pool {
     }
 
     pub(super) fn claim_of(&self, ticket: Ticket) -> Claim {
-        let is_in_turn = self.is_somebodys_turn[ticket.kind].load(Relaxed)
-            && self.waiters().in_turn(ticket.kind) == Some(ticket);
-        if is_in_turn { Claim::InTurn } else { Claim::Ordinary }
+        let is_favored = self.waiters().favored(ticket.kind) == Some(ticket);
+        if is_favored { Claim::Favored } else { Claim::Ordinary }
+    }
+
+    /// Call it before a request frees `bytes`. They count if it has *crowded* others: if it was slow, or if
+    /// there is no room for another of its size.
+    #[inline]
+    pub(super) fn save_for_favored(&self, bytes: usize, since_tick: u64) {
+        if self.waiter_count.load(Relaxed) > 0
+            && (self.ticks() >= since_tick + SLOW_TICKS
+                || !self.permits(Kind::Requests, 0, bytes, Claim::Ordinary))
+        {
+            self.change_waiters(|waiters| waiters.save_half_of(bytes));
+        }
+    }
+
+    #[inline]
+    pub(super) fn ticks(&self) -> u64 {
+        self.ticks.load(Relaxed)
     }
 
     /// The number of grants of `kind` that wait. A connection may have more calls behind its first.
@@ -293,7 +322,7 @@ impl Pool {
     /// counts. Counting ticks instead of time keeps a pause of the server from being blamed on
     /// clients.
     pub fn tick(&self, now: Instant, interval: Duration) {
-        self.change_waiters(|waiters| waiters.tick(now, interval));
+        self.change_waiters(|waiters| self.ticks.store(waiters.tick(now, interval), Relaxed));
     }
 
     /// Counts a request, a stream or a connection that was refused or ended for lack of memory.

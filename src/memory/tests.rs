@@ -200,6 +200,71 @@ fn a_new_client_passes_a_stalled_crowd_at_whichever_tick_memory_becomes_free() {
     }
 }
 
+/// Clients that ask again as soon as they have held their memory for some steps of a tenth of a tick.
+struct Crowd {
+    pool: Arc<Pool>,
+    hold_steps: u32,
+    /// Each with the steps for which it has had its grant.
+    clients: Vec<(Task, u32)>,
+    began_at: Instant,
+    steps: u32,
+}
+
+impl Crowd {
+    fn request(pool: &Arc<Pool>, bytes: usize) -> Task {
+        Task::new(&Account::new(pool, 0), Kind::Requests, bytes)
+    }
+
+    /// Calls `meanwhile` whenever memory has become free.
+    fn step(&mut self, mut meanwhile: impl FnMut()) {
+        self.steps += 1;
+        self.pool.tick(self.began_at + self.steps * TICK / 10, TICK);
+        for nth in 0..self.clients.len() {
+            let (task, held_steps) = &mut self.clients[nth];
+            *held_steps += u32::from(task.is_granted());
+            if *held_steps > self.hold_steps {
+                self.clients[nth] = (Self::request(&self.pool, task.bytes), 0);
+                meanwhile();
+                self.clients.iter_mut().for_each(|(task, _)| _ = task.is_granted());
+            }
+        }
+        meanwhile();
+    }
+}
+
+#[test]
+fn a_request_of_any_size_passes_a_crowd_of_any_size_and_speed() {
+    for seed in 0..150 {
+        let mut random = fastrand::Rng::with_seed(seed);
+        let pool = pool();
+        let room = pool.room(Kind::Requests);
+        let [crowd_bytes, own_bytes] = [(); 2].map(|()| (3 * MIB) >> random.u32(..5));
+        let hold_steps = [1, 5, 30, 60, 100, 300][random.usize(..6)];
+        // Quick clients are a crowd only if some of them wait.
+        let demand = random.usize(if hold_steps < 20 { room } else { room / 2 }..2 * room);
+        let client = |_| (Crowd::request(&pool, crowd_bytes), random.u32(..hold_steps));
+        let clients = (0..demand / crowd_bytes).map(client).collect();
+        let mut crowd = Crowd {
+            pool: Arc::clone(&pool),
+            hold_steps,
+            clients,
+            began_at: Instant::now(),
+            steps: 0,
+        };
+        (0..random.u32(..100)).for_each(|_| crowd.step(|| ()));
+        let mut own = Crowd::request(&pool, own_bytes);
+        let mut is_served = own.is_granted();
+        let steps = (0..60 + 6 * hold_steps).take_while(|_| {
+            crowd.step(|| is_served |= own.is_granted());
+            let small = Account::new(&pool, 0).try_take(Kind::Requests, crowd_bytes / 16);
+            assert!(small.is_some(), "seed {seed}: a smaller request waits");
+            !is_served
+        });
+        let steps = steps.count();
+        assert!(is_served, "seed {seed}: {own_bytes} beside {crowd_bytes}, {steps} steps");
+    }
+}
+
 #[test]
 fn the_reaper_ends_the_longest_stall_of_the_kind_that_somebody_has_waited_for() {
     let pool = pool();

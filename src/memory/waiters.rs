@@ -1,9 +1,12 @@
 //! The order of the grants that wait for memory.
 //!
 //! The smallest goes first, and among equals the newest, so that a new client does not wait for a
-//! crowd of stalled ones. Every few ticks it is the turn of the oldest, so that none starves. Stalled
-//! clients are ended by the same ticks, so their memory could always become free in such a turn.
-//! Therefore the oldest is never served twice in a row: the turn in between goes to the smallest.
+//! crowd of stalled ones. So that none starves, one overdue waiter is *favored* over that order:
+//! the oldest and the smallest alternately. Every few ticks, large grants yield to it.
+//!
+//! That does not drain a crowd of small or slow uploads. So half of what such requests free is *saved*
+//! for the favored one. Saving never takes memory that was free, so a client that needs less than
+//! the crowd still does not wait.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -18,15 +21,14 @@ use super::kind::{Amounts, Kind};
 
 /// A waiter is *overdue* after this many ticks.
 const PATIENCE_TICKS: u64 = 2;
-/// One tick in this many belongs to one overdue waiter.
+/// In one tick of this many, others yield to the favored waiter.
 const TICKS_PER_TURN: u64 = 3;
 
 /// Who asks for memory, which decides how much must stay free.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Claim {
     Ordinary,
-    /// The waiter whose turn it is.
-    InTurn,
+    Favored,
     /// The bytes exist already, so they may exceed the room of their kind.
     Existing,
 }
@@ -51,8 +53,9 @@ pub(super) struct Waiter {
 pub(super) struct Waiters {
     queue: BTreeMap<Ticket, Waiter>,
     last_number: u64,
-    in_turn: Amounts<Option<Ticket>>,
-    is_smallest_next: Amounts<bool>,
+    favored: Amounts<Option<Ticket>>,
+    favors_smallest: Amounts<bool>,
+    saved_for_request: usize,
     tick: u64,
     ticked_at: Option<Instant>,
 }
@@ -75,8 +78,8 @@ impl Waiters {
         let number = earlier.map_or(Reverse(self.last_number), |earlier| earlier.number);
         let ticket = Ticket { kind, bytes, number };
         let since_tick = earlier.and_then(|it| self.queue.remove(&it)).map(|it| it.since_tick);
-        if earlier.is_some() && self.in_turn[kind] == earlier {
-            self.in_turn[kind] = Some(ticket);
+        if earlier.is_some() && self.favored[kind] == earlier {
+            self.favored[kind] = Some(ticket);
         }
         let waiter = Waiter {
             holdings: Arc::clone(holdings),
@@ -89,10 +92,22 @@ impl Waiters {
 
     pub(super) fn leave(&mut self, ticket: Ticket) {
         let kind = ticket.kind;
-        let was_in_turn = self.in_turn[kind].take_if(|in_turn| *in_turn == ticket).is_some();
-        if self.queue.remove(&ticket).is_some_and(|waiter| self.is_overdue(&waiter)) {
-            self.is_smallest_next[kind] = was_in_turn && !self.is_smallest_next[kind];
+        self.queue.remove(&ticket);
+        if self.favored[kind] == Some(ticket) {
+            self.favors_smallest[kind] ^= true;
+            self.choose_favored(kind);
+            if kind == Kind::Requests {
+                self.saved_for_request = 0;
+            }
         }
+    }
+
+    fn choose_favored(&mut self, kind: Kind) {
+        self.favored[kind] = if self.favors_smallest[kind] {
+            self.overdue(kind).next()
+        } else {
+            self.overdue(kind).max_by_key(|ticket| ticket.number)
+        };
     }
 
     pub(super) fn of(&self, kind: Kind) -> impl Iterator<Item = (&Ticket, &Waiter)> {
@@ -101,15 +116,27 @@ impl Waiters {
     }
 
     pub(super) fn overdue(&self, kind: Kind) -> impl Iterator<Item = Ticket> {
-        self.of(kind).filter(|(_, waiter)| self.is_overdue(waiter)).map(|(ticket, _)| *ticket)
+        let is_overdue = |waiter: &Waiter| self.tick - waiter.since_tick >= PATIENCE_TICKS;
+        self.of(kind).filter(move |(_, waiter)| is_overdue(waiter)).map(|(ticket, _)| *ticket)
     }
 
-    fn is_overdue(&self, waiter: &Waiter) -> bool {
-        self.tick - waiter.since_tick >= PATIENCE_TICKS
+    pub(super) fn favored(&self, kind: Kind) -> Option<Ticket> {
+        self.favored[kind]
     }
 
-    pub(super) fn in_turn(&self, kind: Kind) -> Option<Ticket> {
-        self.in_turn[kind]
+    pub(super) fn is_turn_of_favored(&self, kind: Kind) -> bool {
+        self.favored[kind].is_some() && self.tick.is_multiple_of(TICKS_PER_TURN)
+    }
+
+    /// Only requests are saved for, because a call that holds work may be waiting for more.
+    pub(super) fn save_half_of(&mut self, freed_bytes: usize) {
+        if let Some(ticket) = self.favored[Kind::Requests] {
+            self.saved_for_request = ticket.bytes.min(self.saved_for_request + freed_bytes / 2);
+        }
+    }
+
+    pub(super) fn saved_for_request(&self) -> usize {
+        self.saved_for_request
     }
 
     /// The waker of the first waiter that `permits`, which gets the bytes that its account holds
@@ -123,31 +150,26 @@ impl Waiters {
             let waiter = &self.queue[ticket];
             waiter.waker.is_some() && permits(waiter.holdings.charged(kind), ticket.bytes, claim)
         };
-        let in_turn = self.in_turn[kind].filter(|ticket| passes(ticket, Claim::InTurn));
+        let favored = self.favored[kind].filter(|ticket| passes(ticket, Claim::Favored));
         let smallest = || {
             let tickets = self.of(kind).map(|(ticket, _)| *ticket);
             let mut small = tickets.take_while(|it| permits(0, it.bytes, Claim::Ordinary));
             small.find(|ticket| passes(ticket, Claim::Ordinary))
         };
-        let next = in_turn.or_else(smallest)?;
+        let next = favored.or_else(smallest)?;
         self.queue.get_mut(&next)?.waker.take()
     }
 
-    pub(super) fn tick(&mut self, now: Instant, interval: Duration) {
-        if self.ticked_at.is_some_and(|at| now.saturating_duration_since(at) < interval) {
-            return;
-        }
-        self.ticked_at = Some(now);
-        self.tick += 1;
-        let is_turn = self.tick.is_multiple_of(TICKS_PER_TURN);
-        self.in_turn = Amounts::from_fn(|kind| {
-            let mut overdue = self.overdue(kind).take_while(|_| is_turn);
-            if self.is_smallest_next[kind] {
-                return overdue.next();
+    /// Returns the number of ticks so far.
+    pub(super) fn tick(&mut self, now: Instant, interval: Duration) -> u64 {
+        if self.ticked_at.is_none_or(|at| now.saturating_duration_since(at) >= interval) {
+            self.ticked_at = Some(now);
+            self.tick += 1;
+            for kind in Kind::ALL {
+                self.choose_favored(kind);
+                RarePath::TurnOfFavoredWaiter.mark_test_coverage_if(self.is_turn_of_favored(kind));
             }
-            let oldest = overdue.max_by_key(|ticket| ticket.number);
-            RarePath::TurnOfOldestWaiter.mark_test_coverage_if(oldest.is_some());
-            oldest
-        });
+        }
+        self.tick
     }
 }

@@ -126,7 +126,7 @@ fn clients_that_compete_for_memory_wait_spill_and_are_reaped() {
     (0..8).for_each(|seed| sum += &run(seed));
     for path in [
         RarePath::WaitForMemory,
-        RarePath::TurnOfOldestWaiter,
+        RarePath::TurnOfFavoredWaiter,
         RarePath::WorkStartedAgain,
         RarePath::StalledClientEnded,
         RarePath::ViewPinned,
