@@ -103,7 +103,8 @@ fn take_or_wait<N: Tasks>(
     let (memory_limit, limit_source) = if published.knows_all_memory_limits {
         (published.smallest_memory_limit, "another member's --memory-limit")
     } else {
-        (MEMORY_LIMIT_MIN, "a member that is down or not yet upgraded")
+        let assumed = published.smallest_memory_limit.min(MEMORY_LIMIT_MIN);
+        (assumed, "a member that is down or not yet upgraded")
     };
     let applied_max = (memory_limit / MEMORY_PER_APPLIED_ITEM) as usize;
     if items > applied_max {

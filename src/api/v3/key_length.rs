@@ -14,20 +14,26 @@ const MEMORY_PER_KEY_BYTE: u64 = 1024;
 const UNCOUNTED_BYTES: usize = 60 << 10;
 /// What the smallest memory limit allows.
 const ALWAYS_ALLOWED_BYTES: usize = 4 << 10;
+/// The most while a member's limit is unknown. It is above the keys of ordinary programs, which must
+/// go on working while a member is down.
+const UNKNOWN_LIMIT_BYTES: usize = 32 << 10;
 
 #[inline]
 pub(super) fn check_put(node: &impl StateAccess, put: &PutRequest) -> Result<(), Status> {
     if put.key.len() <= ALWAYS_ALLOWED_BYTES {
         return Ok(());
     }
-    let share = (node.published().smallest_memory_limit / MEMORY_PER_KEY_BYTE) as usize;
+    let published = node.published();
+    let share = (published.smallest_memory_limit / MEMORY_PER_KEY_BYTE) as usize;
     let bytes_max = share.saturating_sub(UNCOUNTED_BYTES).max(ALWAYS_ALLOWED_BYTES);
-    if put.key.len() <= bytes_max {
+    let (bytes_max, remedy) = if put.key.len() > bytes_max {
+        (bytes_max, "raise the smallest --memory-limit")
+    } else if put.key.len() > UNKNOWN_LIMIT_BYTES && !published.knows_all_memory_limits {
+        (UNKNOWN_LIMIT_BYTES, "wait until all members are up and upgraded")
+    } else {
         return Ok(());
-    }
-    let text = format!(
-        "urd: the key is longer than {bytes_max} bytes; shorten it, or raise the smallest --memory-limit"
-    );
+    };
+    let text = format!("urd: the key is longer than {bytes_max} bytes; shorten it, or {remedy}");
     Err(Status::new(Code::InvalidArgument, text))
 }
 

@@ -161,6 +161,9 @@ async fn no_member_takes_a_request_that_is_too_large_for_another() {
     cluster.stop(&names[1]);
     cluster.stop(&names[0]);
     cluster.restart(&names[0]);
-    let error = cluster.client(&names[0]).await.txn(txn).await.unwrap_err();
+    let mut client = cluster.client(&names[0]).await;
+    let error = client.put(put_request(&"k".repeat(40_000), b"")).await.unwrap_err();
+    assert!(error.message().ends_with("until all members are up and upgraded"), "{error}");
+    let error = client.txn(txn).await.unwrap_err();
     assert!(error.message().ends_with("is down or not yet upgraded allows 65536"), "{error}");
 }
