@@ -18,8 +18,8 @@ pub struct Grant {
     account: Account,
     kind: Kind,
     bytes: usize,
-    /// For a request, when it was granted.
-    since_tick: u64,
+    /// The part of a request's bytes that it got by passing a favored one.
+    passing_bytes: usize,
     /// Its place in the pool's queue, while it waits. Most grants never do.
     ticket: Option<Box<Ticket>>,
 }
@@ -62,7 +62,7 @@ impl Account {
 impl Grant {
     #[inline]
     fn new(account: Account, kind: Kind) -> Self {
-        Self { account, kind, bytes: 0, since_tick: 0, ticket: None }
+        Self { account, kind, bytes: 0, passing_bytes: 0, ticket: None }
     }
 
     #[inline]
@@ -108,13 +108,15 @@ impl Grant {
         if bytes > self.bytes && !self.account.grow(self.kind, bytes - self.bytes, claim) {
             return false;
         }
-        if self.kind == Kind::Requests {
-            let pool = self.account.pool();
-            if self.bytes == 0 {
-                self.since_tick = pool.ticks();
-            } else if bytes < self.bytes {
-                pool.save_for_favored(self.bytes - bytes, self.since_tick);
-            }
+        let pool = self.account.pool();
+        if bytes < self.passing_bytes {
+            pool.remove_passing(std::mem::replace(&mut self.passing_bytes, bytes) - bytes);
+        } else if bytes > self.bytes
+            && self.kind == Kind::Requests
+            && pool.passes_favored(self.kind, claim)
+        {
+            self.passing_bytes += bytes - self.bytes;
+            pool.add_passing(bytes - self.bytes);
         }
         if bytes < self.bytes {
             self.account.shrink(self.kind, self.bytes - bytes);

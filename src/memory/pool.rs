@@ -10,10 +10,8 @@ use super::waiters::{Claim, Ticket, Waiters};
 
 /// An account leaves free this many times what it holds, up to a quarter of the room.
 const LEFT_PER_HELD: usize = 4;
-/// While it is the turn of the favored waiter, others get no more than this fraction of the room.
+/// Of memory other than requests, those who pass the favored waiter get no more than this fraction of the room.
 const MODEST_DIVISOR: usize = 64;
-/// A request that keeps its grant for this many ticks is slow.
-const SLOW_TICKS: u64 = 2;
 
 #[derive(Debug)]
 pub struct Pool {
@@ -25,8 +23,9 @@ pub struct Pool {
     /// Mirror `waiters`, so that taking and returning memory needs no lock while nobody waits.
     waiter_count: AtomicUsize,
     is_turn_of_favored: Amounts<AtomicBool>,
-    saved_for_request: AtomicUsize,
-    ticks: AtomicU64,
+    /// What requests hold that they got by passing a favored one. They share the last quarter of the
+    /// room, so that small ones go on, and can never keep the favored one from the rest.
+    passing_bytes: AtomicUsize,
     /// The work that calls keep while they wait for more.
     kept_by_waiters: AtomicUsize,
     refusals: AtomicU64,
@@ -70,8 +69,7 @@ impl Pool {
             waiters: Mutex::default(),
             waiter_count: AtomicUsize::new(0),
             is_turn_of_favored: Amounts::default(),
-            saved_for_request: AtomicUsize::new(0),
-            ticks: AtomicU64::new(0),
+            passing_bytes: AtomicUsize::new(0),
             kept_by_waiters: AtomicUsize::new(0),
             refusals: AtomicU64::new(0),
         }
@@ -199,16 +197,27 @@ impl Pool {
         }
         // A grant that is too large for the rule passes once it is nearly alone.
         let room = self.room(kind).max(bytes + bytes / 2);
-        let must_yield = claim == Claim::Ordinary
-            && held + bytes > room / MODEST_DIVISOR
-            && self.is_turn_of_favored[kind].load(Relaxed);
-        let saved = if kind == Kind::Requests { self.saved_for_request.load(Relaxed) } else { 0 };
-        let left_in_room = match claim {
-            Claim::Favored if saved >= bytes => 0,
-            Claim::Favored => left.min(room / 4),
-            _ => left.min(room / 4) + saved,
-        };
-        fits_pool && !must_yield && self.used(kind) + bytes + left_in_room <= room
+        let passing = if kind == Kind::Requests { self.passing_bytes.load(SeqCst) } else { 0 };
+        let must_yield = self.passes_favored(kind, claim)
+            && match kind {
+                Kind::Requests => passing + bytes + LEFT_PER_HELD * bytes > self.room(kind) / 4,
+                _ => held + bytes > room / MODEST_DIVISOR,
+            };
+        let left_max = (room / 4).saturating_sub(if claim == Claim::Favored { passing } else { 0 });
+        fits_pool && !must_yield && self.used(kind) + bytes + left.min(left_max) <= room
+    }
+
+    #[inline]
+    pub(super) fn passes_favored(&self, kind: Kind, claim: Claim) -> bool {
+        claim == Claim::Ordinary && self.is_turn_of_favored[kind].load(Relaxed)
+    }
+
+    pub(super) fn add_passing(&self, bytes: usize) {
+        self.passing_bytes.fetch_add(bytes, SeqCst);
+    }
+
+    pub(super) fn remove_passing(&self, bytes: usize) {
+        self.passing_bytes.fetch_sub(bytes, SeqCst);
     }
 
     /// The inverse of the rule: the most that an account with `held` bytes may get of `room`.
@@ -270,7 +279,6 @@ impl Pool {
         let mut waiters = self.waiters();
         let outcome = change(&mut waiters);
         self.waiter_count.store(waiters.len(), SeqCst);
-        self.saved_for_request.store(waiters.saved_for_request(), Relaxed);
         let wakers = Kind::ALL.map(|kind| {
             self.is_turn_of_favored[kind].store(waiters.is_turn_of_favored(kind), Relaxed);
             waiters.next_to_wake(kind, |held, bytes, claim| self.permits(kind, held, bytes, claim))
@@ -289,23 +297,6 @@ impl Pool {
         if is_favored { Claim::Favored } else { Claim::Ordinary }
     }
 
-    /// Call it before a request frees `bytes`. They count if it has *crowded* others: if it was slow, or if
-    /// there is no room for another of its size.
-    #[inline]
-    pub(super) fn save_for_favored(&self, bytes: usize, since_tick: u64) {
-        if self.waiter_count.load(Relaxed) > 0
-            && (self.ticks() >= since_tick + SLOW_TICKS
-                || !self.permits(Kind::Requests, 0, bytes, Claim::Ordinary))
-        {
-            self.change_waiters(|waiters| waiters.save_half_of(bytes));
-        }
-    }
-
-    #[inline]
-    pub(super) fn ticks(&self) -> u64 {
-        self.ticks.load(Relaxed)
-    }
-
     /// The number of grants of `kind` that wait. A connection may have more calls behind its first.
     pub fn waiting(&self, kind: Kind) -> usize {
         if self.waiter_count.load(Relaxed) == 0 { 0 } else { self.waiters().of(kind).count() }
@@ -322,7 +313,7 @@ impl Pool {
     /// counts. Counting ticks instead of time keeps a pause of the server from being blamed on
     /// clients.
     pub fn tick(&self, now: Instant, interval: Duration) {
-        self.change_waiters(|waiters| self.ticks.store(waiters.tick(now, interval), Relaxed));
+        self.change_waiters(|waiters| waiters.tick(now, interval));
     }
 
     /// Counts a request, a stream or a connection that was refused or ended for lack of memory.

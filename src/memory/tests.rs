@@ -238,10 +238,10 @@ fn a_request_of_any_size_passes_a_crowd_of_any_size_and_speed() {
         let mut random = fastrand::Rng::with_seed(seed);
         let pool = pool();
         let room = pool.room(Kind::Requests);
-        let [crowd_bytes, own_bytes] = [(); 2].map(|()| (3 * MIB) >> random.u32(..5));
+        let crowd_bytes = (3 * MIB) >> random.u32(..5);
+        let own_bytes = (32 * MIB) >> random.u32(..9);
         let hold_steps = [1, 5, 30, 60, 100, 300][random.usize(..6)];
-        // Quick clients are a crowd only if some of them wait.
-        let demand = random.usize(if hold_steps < 20 { room } else { room / 2 }..2 * room);
+        let demand = random.usize(..2 * room);
         let client = |_| (Crowd::request(&pool, crowd_bytes), random.u32(..hold_steps));
         let clients = (0..demand / crowd_bytes).map(client).collect();
         let mut crowd = Crowd {
@@ -257,12 +257,29 @@ fn a_request_of_any_size_passes_a_crowd_of_any_size_and_speed() {
         let steps = (0..60 + 6 * hold_steps).take_while(|_| {
             crowd.step(|| is_served |= own.is_granted());
             let small = Account::new(&pool, 0).try_take(Kind::Requests, crowd_bytes / 16);
-            assert!(small.is_some(), "seed {seed}: a smaller request waits");
+            assert!(is_served || small.is_some(), "seed {seed}: a smaller request waits");
             !is_served
         });
         let steps = steps.count();
         assert!(is_served, "seed {seed}: {own_bytes} beside {crowd_bytes}, {steps} steps");
     }
+}
+
+#[test]
+fn a_request_that_waits_for_a_very_slow_one_leaves_room_for_small_ones() {
+    let pool = pool();
+    let _slow = Account::new(&pool, 0).try_take(Kind::Requests, 10 * MIB).unwrap();
+    let mut large = Crowd::request(&pool, 30 * MIB);
+    let clients = (0..20).map(|nth| (Crowd::request(&pool, 200 * KIB), nth)).collect();
+    let began_at = Instant::now();
+    let mut crowd = Crowd { pool: Arc::clone(&pool), hold_steps: 25, clients, began_at, steps: 0 };
+    for _ in 0..1000 {
+        crowd.step(|| assert!(!large.is_granted()));
+        assert!(Crowd::request(&pool, 200 * KIB).is_granted());
+    }
+    large.bytes = 5 * MIB;
+    (0..10).for_each(|_| crowd.step(|| ()));
+    assert!(large.is_granted(), "it is asked again for its size");
 }
 
 #[test]

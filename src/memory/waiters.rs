@@ -2,11 +2,11 @@
 //!
 //! The smallest goes first, and among equals the newest, so that a new client does not wait for a
 //! crowd of stalled ones. So that none starves, one overdue waiter is *favored* over that order:
-//! the oldest and the smallest alternately. Every few ticks, large grants yield to it.
+//! the oldest and the smallest alternately. During its *turn* others yield to it, so that the
+//! holders drain.
 //!
-//! That does not drain a crowd of small or slow uploads. So half of what such requests free is *saved*
-//! for the favored one. Saving never takes memory that was free, so a client that needs less than
-//! the crowd still does not wait.
+//! Uploads may be slow, so a request's turn lasts until it is served. Other kinds get one tick in a
+//! few, because a call that holds work may be waiting for more.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -21,7 +21,6 @@ use super::kind::{Amounts, Kind};
 
 /// A waiter is *overdue* after this many ticks.
 const PATIENCE_TICKS: u64 = 2;
-/// In one tick of this many, others yield to the favored waiter.
 const TICKS_PER_TURN: u64 = 3;
 
 /// Who asks for memory, which decides how much must stay free.
@@ -55,7 +54,8 @@ pub(super) struct Waiters {
     last_number: u64,
     favored: Amounts<Option<Ticket>>,
     favors_smallest: Amounts<bool>,
-    saved_for_request: usize,
+    /// The favored waiter tries again at each tick, because what it wants depends on the room.
+    is_retry_due: Amounts<bool>,
     tick: u64,
     ticked_at: Option<Instant>,
 }
@@ -96,9 +96,6 @@ impl Waiters {
         if self.favored[kind] == Some(ticket) {
             self.favors_smallest[kind] ^= true;
             self.choose_favored(kind);
-            if kind == Kind::Requests {
-                self.saved_for_request = 0;
-            }
         }
     }
 
@@ -125,18 +122,8 @@ impl Waiters {
     }
 
     pub(super) fn is_turn_of_favored(&self, kind: Kind) -> bool {
-        self.favored[kind].is_some() && self.tick.is_multiple_of(TICKS_PER_TURN)
-    }
-
-    /// Only requests are saved for, because a call that holds work may be waiting for more.
-    pub(super) fn save_half_of(&mut self, freed_bytes: usize) {
-        if let Some(ticket) = self.favored[Kind::Requests] {
-            self.saved_for_request = ticket.bytes.min(self.saved_for_request + freed_bytes / 2);
-        }
-    }
-
-    pub(super) fn saved_for_request(&self) -> usize {
-        self.saved_for_request
+        self.favored[kind].is_some()
+            && (kind == Kind::Requests || self.tick.is_multiple_of(TICKS_PER_TURN))
     }
 
     /// The waker of the first waiter that `permits`, which gets the bytes that its account holds
@@ -146,11 +133,12 @@ impl Waiters {
         kind: Kind,
         permits: impl Fn(usize, usize, Claim) -> bool,
     ) -> Option<Waker> {
+        let is_retry_due = std::mem::take(&mut self.is_retry_due[kind]);
         let passes = |ticket: &Ticket, claim| {
             let waiter = &self.queue[ticket];
             waiter.waker.is_some() && permits(waiter.holdings.charged(kind), ticket.bytes, claim)
         };
-        let favored = self.favored[kind].filter(|ticket| passes(ticket, Claim::Favored));
+        let favored = self.favored[kind].filter(|it| is_retry_due || passes(it, Claim::Favored));
         let smallest = || {
             let tickets = self.of(kind).map(|(ticket, _)| *ticket);
             let mut small = tickets.take_while(|it| permits(0, it.bytes, Claim::Ordinary));
@@ -160,16 +148,16 @@ impl Waiters {
         self.queue.get_mut(&next)?.waker.take()
     }
 
-    /// Returns the number of ticks so far.
-    pub(super) fn tick(&mut self, now: Instant, interval: Duration) -> u64 {
-        if self.ticked_at.is_none_or(|at| now.saturating_duration_since(at) >= interval) {
-            self.ticked_at = Some(now);
-            self.tick += 1;
-            for kind in Kind::ALL {
-                self.choose_favored(kind);
-                RarePath::TurnOfFavoredWaiter.mark_test_coverage_if(self.is_turn_of_favored(kind));
-            }
+    pub(super) fn tick(&mut self, now: Instant, interval: Duration) {
+        if self.ticked_at.is_some_and(|at| now.saturating_duration_since(at) < interval) {
+            return;
         }
-        self.tick
+        self.ticked_at = Some(now);
+        self.tick += 1;
+        for kind in Kind::ALL {
+            self.choose_favored(kind);
+            self.is_retry_due[kind] = true;
+            RarePath::TurnOfFavoredWaiter.mark_test_coverage_if(self.is_turn_of_favored(kind));
+        }
     }
 }
