@@ -200,7 +200,10 @@ impl Pool {
         let passing = if kind == Kind::Requests { self.passing_bytes.load(SeqCst) } else { 0 };
         let must_yield = self.passes_favored(kind, claim)
             && match kind {
-                Kind::Requests => passing + bytes + LEFT_PER_HELD * bytes > self.room(kind) / 4,
+                Kind::Requests => {
+                    let quarter = self.room(kind) / 4;
+                    passing + bytes + (LEFT_PER_HELD * bytes).min(quarter / 4) > quarter
+                }
                 _ => held + bytes > room / MODEST_DIVISOR,
             };
         let left_max = (room / 4).saturating_sub(if claim == Claim::Favored { passing } else { 0 });
@@ -313,7 +316,11 @@ impl Pool {
     /// counts. Counting ticks instead of time keeps a pause of the server from being blamed on
     /// clients.
     pub fn tick(&self, now: Instant, interval: Duration) {
-        self.change_waiters(|waiters| waiters.tick(now, interval));
+        let awaits_holders = |held, bytes| {
+            self.used(Kind::Requests) > self.passing_bytes.load(SeqCst)
+                && !self.permits(Kind::Requests, held, bytes, Claim::Favored)
+        };
+        self.change_waiters(|waiters| waiters.tick(now, interval, awaits_holders));
     }
 
     /// Counts a request, a stream or a connection that was refused or ended for lack of memory.

@@ -283,6 +283,26 @@ fn a_request_that_waits_for_a_very_slow_one_leaves_room_for_small_ones() {
 }
 
 #[test]
+fn a_favored_request_that_waits_for_something_else_lets_others_go() {
+    for is_polled in [false, true] {
+        let pool = pool();
+        let earlier = fill(&pool, Kind::Requests, 3 * MIB);
+        let mut favored = Crowd::request(&pool, 38 * MIB);
+        let mut other = Crowd::request(&pool, 8 * MIB);
+        assert!(!favored.is_granted() && !other.is_granted());
+        let began_at = Instant::now();
+        (0..3).for_each(|tick| pool.tick(began_at + tick * TICK, TICK));
+        let _buffers =
+            Account::new(&pool, 0).cover(Kind::Buffers, 20 * MIB * usize::from(is_polled));
+        drop(earlier);
+        assert!(!other.is_granted());
+        assert!(!(is_polled && favored.is_granted()));
+        pool.tick(began_at + 3 * TICK, TICK);
+        assert!(other.is_granted(), "{is_polled}");
+    }
+}
+
+#[test]
 fn the_reaper_ends_the_longest_stall_of_the_kind_that_somebody_has_waited_for() {
     let pool = pool();
     let _crowd = fill(&pool, Kind::Requests, MIB);

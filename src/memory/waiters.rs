@@ -5,8 +5,8 @@
 //! the oldest and the smallest alternately. During its *turn* others yield to it, so that the
 //! holders drain.
 //!
-//! Uploads may be slow, so a request's turn lasts until it is served. Other kinds get one tick in a
-//! few, because a call that holds work may be waiting for more.
+//! Uploads may be slow, so a request's turn lasts for as long as it waits for earlier holders. Other
+//! kinds get one tick in a few, because a call that holds work may be waiting for more.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -44,6 +44,8 @@ pub(super) struct Ticket {
 pub(super) struct Waiter {
     holdings: Arc<Holdings>,
     since_tick: u64,
+    /// It is not favored before this tick.
+    rests_until_tick: u64,
     /// `None` after it was woken, until it has tried again.
     waker: Option<Waker>,
 }
@@ -77,13 +79,15 @@ impl Waiters {
         self.last_number += 1;
         let number = earlier.map_or(Reverse(self.last_number), |earlier| earlier.number);
         let ticket = Ticket { kind, bytes, number };
-        let since_tick = earlier.and_then(|it| self.queue.remove(&it)).map(|it| it.since_tick);
+        let (since_tick, rests_until_tick) = (earlier.and_then(|it| self.queue.remove(&it)))
+            .map_or((self.tick, 0), |it| (it.since_tick, it.rests_until_tick));
         if earlier.is_some() && self.favored[kind] == earlier {
             self.favored[kind] = Some(ticket);
         }
         let waiter = Waiter {
             holdings: Arc::clone(holdings),
-            since_tick: since_tick.unwrap_or(self.tick),
+            since_tick,
+            rests_until_tick,
             waker: Some(waker.clone()),
         };
         self.queue.insert(ticket, waiter);
@@ -100,10 +104,12 @@ impl Waiters {
     }
 
     fn choose_favored(&mut self, kind: Kind) {
+        let candidates =
+            || self.overdue(kind).filter(|it| self.queue[it].rests_until_tick <= self.tick);
         self.favored[kind] = if self.favors_smallest[kind] {
-            self.overdue(kind).next()
+            candidates().next()
         } else {
-            self.overdue(kind).max_by_key(|ticket| ticket.number)
+            candidates().max_by_key(|ticket| ticket.number)
         };
     }
 
@@ -148,12 +154,25 @@ impl Waiters {
         self.queue.get_mut(&next)?.waker.take()
     }
 
-    pub(super) fn tick(&mut self, now: Instant, interval: Duration) {
+    /// `awaits_holders` gets what the favored request's account holds, and what it wants. If it waits for
+    /// something else, such as its own task or the buffers of those behind it, it rests and lets them go.
+    pub(super) fn tick(
+        &mut self,
+        now: Instant,
+        interval: Duration,
+        awaits_holders: impl Fn(usize, usize) -> bool,
+    ) {
         if self.ticked_at.is_some_and(|at| now.saturating_duration_since(at) < interval) {
             return;
         }
         self.ticked_at = Some(now);
         self.tick += 1;
+        if let Some(ticket) = self.favored[Kind::Requests]
+            && let Some(waiter) = self.queue.get_mut(&ticket)
+            && !awaits_holders(waiter.holdings.charged(Kind::Requests), ticket.bytes)
+        {
+            waiter.rests_until_tick = self.tick + TICKS_PER_TURN;
+        }
         for kind in Kind::ALL {
             self.choose_favored(kind);
             self.is_retry_due[kind] = true;

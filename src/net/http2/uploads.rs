@@ -16,7 +16,7 @@ use std::task::Context;
 
 use urd_memory::Kind;
 use urd_proto::http2::frame::{ErrorCode, WHOLE_CONNECTION, WINDOW_DEFAULT, flag, kind, setting};
-use urd_rpc::arrival::{SMALL_REQUEST_BYTES, poll_reserve, try_reserve};
+use urd_rpc::arrival::{SMALL_REQUEST_BYTES, poll_reserve, reservation_bytes, try_reserve};
 
 use super::failure::Http2Failure;
 use super::queue::{End, StreamQueue};
@@ -252,6 +252,14 @@ impl Session {
     pub(super) fn fit_reservation(&mut self, slot: usize, bytes: usize) -> bool {
         let Some(stream) = self.streams.get_mut(slot) else { return false };
         let reservation = &mut stream.request.reservation;
+        if let (Admission::Admitted(announced), Some(reservation)) =
+            (&stream.request.admission, reservation.as_mut())
+            && bytes <= *announced
+        {
+            // The largest reservation may have become larger since, but this one has sufficed.
+            reservation.shrink_to(reservation_bytes(&self.account, bytes));
+            return true;
+        }
         bytes <= SMALL_REQUEST_BYTES && reservation.is_none()
             || try_reserve(
                 reservation.get_or_insert_with(|| self.account.grant(Kind::Requests)),
