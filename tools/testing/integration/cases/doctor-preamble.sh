@@ -41,12 +41,14 @@ restart() {
 
 # Some findings outlast their cause. A case that causes one names its check here.
 IGNORED=
+# A busy machine delays round trips too, so they count only in a case that has a proxy.
+IGNORE_NETWORK=--ignore=slow-network
 report_has() {
     local pattern
     for pattern; do grep -q -- "$pattern" report || return 1; done
 }
 doctor_prints() {
-    urdctl doctor ${IGNORED:+"--ignore=$IGNORED"} >report 2>&1
+    urdctl doctor $IGNORE_NETWORK ${IGNORED:+"--ignore=$IGNORED"} >report 2>&1
     [ $? = "$1" ] && report_has "${@:2}"
 }
 # Waits until the doctor exits with a code, and prints all patterns.
@@ -95,6 +97,7 @@ mount_disk() {
 # before it forwards the next 4 KiB of a connection, in either direction.
 up_behind_proxy() {
     local port=$((P + 10 * $1))
+    IGNORE_NETWORK=
     run python3 -c '
 import contextlib, os, socket, sys, threading, time
 def copy(source, target):
