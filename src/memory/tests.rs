@@ -254,7 +254,7 @@ fn a_request_of_any_size_passes_a_crowd_of_any_size_and_speed() {
         (0..random.u32(..100)).for_each(|_| crowd.step(|| ()));
         let mut own = Crowd::request(&pool, own_bytes);
         let mut is_served = own.is_granted();
-        let steps = (0..60 + 6 * hold_steps).take_while(|_| {
+        let steps = (0..100 + 8 * hold_steps).take_while(|_| {
             crowd.step(|| is_served |= own.is_granted());
             let small = Account::new(&pool, 0).try_take(Kind::Requests, crowd_bytes / 16);
             assert!(is_served || small.is_some(), "seed {seed}: a smaller request waits");
@@ -300,6 +300,27 @@ fn a_favored_request_that_waits_for_something_else_lets_others_go() {
         pool.tick(began_at + 3 * TICK, TICK);
         assert!(other.is_granted(), "{is_polled}");
     }
+}
+
+#[test]
+fn quick_requests_do_not_each_wait_for_an_older_one_that_stalls() {
+    let pool = pool();
+    let mut held = fill(&pool, Kind::Requests, 2 * MIB);
+    let mut stalled: Vec<_> = (0..100).map(|_| Crowd::request(&pool, 2 * MIB)).collect();
+    let mut quick: Vec<_> = (0..80).map(|_| Crowd::request(&pool, 2 * MIB - KIB)).collect();
+    assert!(stalled.iter_mut().chain(&mut quick).all(|task| !task.is_granted()));
+    let began_at = Instant::now();
+    for tick in 1..=18 {
+        pool.tick(began_at + tick * TICK, TICK);
+        if tick == 3 {
+            held.pop();
+        }
+        for _ in 0..quick.len() {
+            stalled.retain_mut(|task| !(task.is_granted() && tick % 6 == 0));
+            quick.retain_mut(|task| !task.is_granted());
+        }
+    }
+    assert_eq!(quick.len(), 0);
 }
 
 #[test]

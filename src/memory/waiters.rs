@@ -2,8 +2,8 @@
 //!
 //! The smallest goes first, and among equals the newest, so that a new client does not wait for a
 //! crowd of stalled ones. So that none starves, one overdue waiter is *favored* over that order:
-//! the oldest and the smallest alternately. During its *turn* others yield to it, so that the
-//! holders drain.
+//! the oldest for some ticks, and then the smallest. During its *turn* others yield to it, so that
+//! the holders drain.
 //!
 //! Uploads may be slow, so a request's turn lasts for as long as it waits for earlier holders. Other
 //! kinds get one tick in a few, because a call that holds work may be waiting for more.
@@ -22,6 +22,10 @@ use super::kind::{Amounts, Kind};
 /// A waiter is *overdue* after this many ticks.
 const PATIENCE_TICKS: u64 = 2;
 const TICKS_PER_TURN: u64 = 3;
+/// For how long the oldest or the smallest stay favored, once one of them has been served. They share time and
+/// not grants, because an old one may stall for as long as many small ones take.
+const TICKS_FOR_OLDEST: u64 = 3;
+const TICKS_FOR_SMALLEST: u64 = 6;
 
 /// Who asks for memory, which decides how much must stay free.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -56,6 +60,7 @@ pub(super) struct Waiters {
     last_number: u64,
     favored: Amounts<Option<Ticket>>,
     favors_smallest: Amounts<bool>,
+    favor_changes_at_tick: Amounts<Option<u64>>,
     /// The favored waiter tries again at each tick, because what it wants depends on the room.
     is_retry_due: Amounts<bool>,
     tick: u64,
@@ -98,7 +103,9 @@ impl Waiters {
         let kind = ticket.kind;
         self.queue.remove(&ticket);
         if self.favored[kind] == Some(ticket) {
-            self.favors_smallest[kind] ^= true;
+            let ticks =
+                if self.favors_smallest[kind] { TICKS_FOR_SMALLEST } else { TICKS_FOR_OLDEST };
+            self.favor_changes_at_tick[kind].get_or_insert(self.tick + ticks);
             self.choose_favored(kind);
         }
     }
@@ -174,6 +181,9 @@ impl Waiters {
             waiter.rests_until_tick = self.tick + TICKS_PER_TURN;
         }
         for kind in Kind::ALL {
+            if self.favor_changes_at_tick[kind].take_if(|at| *at <= self.tick).is_some() {
+                self.favors_smallest[kind] ^= true;
+            }
             self.choose_favored(kind);
             self.is_retry_due[kind] = true;
             RarePath::TurnOfFavoredWaiter.mark_test_coverage_if(self.is_turn_of_favored(kind));

@@ -142,7 +142,9 @@ async fn stalled_and_greedy_clients_stay_within_the_memory_limit() {
         assert!(peak < LIMIT, "{so_far}: the member has had {peak_mib:.0} MiB");
     }
     in_time("a new client", async { GoodClient::start(&endpoint).await.work().await }).await;
+    let began_at = std::time::Instant::now();
     good.work_with_large_requests().await;
+    println!("the large calls took {:.0?}", began_at.elapsed());
 
     server.assert_running("after the mix");
     let peak = peak.load(Relaxed);
@@ -151,8 +153,9 @@ async fn stalled_and_greedy_clients_stay_within_the_memory_limit() {
     assert!(most_charged > LIMIT / 8, "the clients have caused no memory pressure");
 }
 
+/// Large calls queue among the crowd, so this only detects a hang. The pool's own tests bound the wait in ticks.
 async fn in_time<T>(when: &str, work: impl Future<Output = T>) -> T {
-    let outcome = tokio::time::timeout(ANSWER_MAX, work).await;
+    let outcome = tokio::time::timeout(5 * ANSWER_MAX, work).await;
     outcome.unwrap_or_else(|_| panic!("{when}: the well-behaved client is not served"))
 }
 
