@@ -74,22 +74,34 @@ fn a_v2_write_that_gets_no_memory_times_out_unapplied() {
     process::allow_many_files();
     let server = start();
     let endpoint = server.endpoint();
-    let first_index = put_long_value(&endpoint);
+    let mut last_index = put_long_value(&endpoint);
     let watch = "GET /v2/keys/long?wait=true&waitIndex=1";
     let mut unread = exhaust_memory(&server, watch);
     let waiting = || metric(&endpoint, "urd_memory_reads_waiting");
-    wait_until("a queue that outlasts the timeout", ANSWER_MAX, || {
-        unread.extend((0..50).map(|_| send_unread(&endpoint, watch)));
-        waiting() > 200.0
+    // A refresh keeps the long value, so it can be repeated if it arrives just as memory is free.
+    let body = b"refresh=true&prevExist=true&ttl=1000";
+    let put = RawRequest { method: "PUT", path: "/v2/keys/long", headers: FORM, body };
+    wait_until("a write that times out", 3 * ANSWER_MAX, || {
+        if waiting() <= 200.0 {
+            unread.extend((0..50).map(|_| send_unread(&endpoint, watch)));
+            return false;
+        }
+        let response = exchange(&endpoint, ANSWER_MAX, &put).expect("a response");
+        if response.status == 200 {
+            last_index = modified_index(&response.body);
+            return false;
+        }
+        assert!(response.status == 500 && response.body.contains("timed out"), "{}", response.body);
+        true
     });
-    let put =
-        RawRequest { method: "PUT", path: "/v2/keys/long", headers: FORM, body: b"value=new" };
-    let response = exchange(&endpoint, ANSWER_MAX, &put).expect("a response");
-    assert!(response.status == 500 && response.body.contains("timed out"), "{}", response.status);
 
     // A short value needs no such memory, and its index shows that nothing was written in between.
-    let short = exchange(&endpoint, ANSWER_MAX, &RawRequest { path: "/v2/keys/short", ..put });
-    assert_eq!(modified_index(&short.expect("a put").body), first_index + 1);
+    let short = exchange(
+        &endpoint,
+        ANSWER_MAX,
+        &RawRequest { path: "/v2/keys/short", body: b"value=new", ..put },
+    );
+    assert_eq!(modified_index(&short.expect("a put").body), last_index + 1);
 }
 
 #[test]
