@@ -390,12 +390,14 @@ impl Connections {
         memory.tick(now, self.options.tick);
         self.reap();
         let excess_bytes = reaper::shortage(memory)[Kind::Connections];
+        // A connection may be paused although it holds no more than its floor.
+        let sweeps_all = excess_bytes > 0 || memory.waiting(Kind::Buffers) > 0;
         for (_, control) in self.open_connections.borrow().iter() {
             control.ping_if_silent(&self.options, tick);
             if control.close_if_timed_out(&self.options, tick) {
                 increase(&self.statistics.timeouts, 1);
             }
-            if excess_bytes > 0 || control.account.holds_memory_for_calls() || control.is_ended() {
+            if sweeps_all || control.account.holds_memory_for_calls() || control.is_ended() {
                 control.must_sweep.set(true);
                 control.wake();
             }

@@ -51,7 +51,7 @@ impl Holdings {
 
 impl Session {
     #[inline]
-    fn short_streams(&self) -> usize {
+    pub(super) fn short_streams(&self) -> usize {
         self.streams.len() - self.holdings.lasting_streams
     }
 

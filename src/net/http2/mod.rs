@@ -74,6 +74,8 @@ use super::transport::{ClientTransport, RECEIVE_BUFFER_BYTES};
 /// A refusal counts as this many requests against `REQUESTS_PER_POLL`. Its text may repeat a header
 /// that took a single byte on the wire.
 const REQUESTS_PER_REFUSAL: usize = 16;
+/// Requests that wait for memory may hold back the connection's later frames for this many ticks.
+const PAUSED_TICKS_MAX: u64 = 2;
 
 /// Serves a connection that has sent HTTP/2's preface, until it ends. Leaves its last frames, such
 /// as a GOAWAY with the client's error, in `transport` for the caller to send.
@@ -114,6 +116,7 @@ pub(super) async fn serve<S: Service>(
         long_frame: control.account.grant(Kind::Requests),
         awaited_buffers: control.account.grant(Kind::Buffers),
         was_blocked: true,
+        paused_since_tick: None,
         waiting_requests: StreamQueue::default(),
         requests_in_poll: 0,
         cached_now: None,
@@ -213,6 +216,8 @@ struct Connection<'a, S> {
     awaited_buffers: Grant,
     /// The last poll has left bytes in the transport's buffers.
     was_blocked: bool,
+    /// When the socket was first left unread for lack of memory, since it was last empty.
+    paused_since_tick: Option<u64>,
     /// Complete requests that wait because the connection is at its limits.
     waiting_requests: StreamQueue,
     /// Counts towards `REQUESTS_PER_POLL`.
@@ -276,6 +281,11 @@ impl<S: Service> Connection<'_, S> {
         self.start_waiting_requests();
         let received = self.receive(context);
         self.admit_uploads(context);
+        if received == Ok(Received::Paused) || self.control.is_paused.get() {
+            self.limit_pause();
+        } else if received == Ok(Received::All) {
+            self.paused_since_tick = None;
+        }
         let has_more_to_send = self.send(context);
         let is_paused = received == Ok(Received::Paused);
         match (received, has_more_to_send) {
@@ -301,6 +311,18 @@ impl<S: Service> Connection<'_, S> {
             context.waker().wake_by_ref();
         }
         Poll::Pending
+    }
+
+    #[cold]
+    fn limit_pause(&mut self) {
+        let tick = self.connections.current_tick();
+        if tick - *self.paused_since_tick.get_or_insert(tick) >= PAUSED_TICKS_MAX {
+            let refusals = self.calls.session().refuse_blocking_uploads();
+            for event in refusals {
+                self.on_event(event);
+                self.connections.continue_later(self.control);
+            }
+        }
     }
 
     /// Reports the connection's memory and state, and arranges for those that wait to be woken.

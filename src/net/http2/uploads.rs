@@ -6,6 +6,10 @@
 //! The connection's window always opens again. Holding it back would deadlock, because the client
 //! chooses on which streams to spend it. So the initial windows of many streams can add up, and the
 //! server then lowers the initial window until only small requests arrive without a reservation.
+//! Windows also shrink as connections come, so that all can fill theirs at once.
+//!
+//! A connection that cannot hold what has been sent leaves it in the socket. That also holds back
+//! renewals and pings, so if it lasts, the requests that are in their way are refused.
 //!
 //! The streams of a connection share one link, so its progress counts for all of them. In return,
 //! only a few large requests of a connection may be arriving at a time.
@@ -14,13 +18,13 @@
 
 use std::task::Context;
 
-use urd_memory::Kind;
+use urd_memory::{Kind, Pool};
 use urd_proto::http2::frame::{ErrorCode, WHOLE_CONNECTION, WINDOW_DEFAULT, flag, kind, setting};
 use urd_rpc::arrival::{SMALL_REQUEST_BYTES, poll_reserve, reservation_bytes, try_reserve};
 
 use super::failure::Http2Failure;
 use super::queue::{End, StreamQueue};
-use super::session::Session;
+use super::session::{Session, SessionEvent};
 use super::stream::{Admission, StreamHandle};
 use crate::progress::PROGRESS_BYTES;
 
@@ -31,20 +35,60 @@ pub(super) const LOWERED_WINDOW_BYTES: usize = SMALL_REQUEST_BYTES;
 /// A connection asks for no further large reservation while its arriving messages have this
 /// fraction of the room for requests.
 const ARRIVING_DIVISOR: usize = 16;
+/// Initial windows are whole while connections and their calls have this fraction of the pool, and
+/// then shrink in proportion. A window for each of them takes at most a quarter of the buffers.
+const CROWD_DIVISOR: usize = 128;
+
+/// The initial window that a connection may have, given how many others there are.
+#[inline]
+fn shared_window_bytes(pool: &Pool) -> usize {
+    let (used, crowd) = (pool.used(Kind::Connections), pool.capacity() / CROWD_DIVISOR);
+    if used <= crowd {
+        return STREAM_WINDOW_BYTES;
+    }
+    (STREAM_WINDOW_BYTES / used.div_ceil(crowd.max(1))).max(LOWERED_WINDOW_BYTES)
+}
+
+/// Streams that wait for a reservation.
+#[derive(Debug, Default)]
+struct Lane {
+    queue: StreamQueue,
+    /// Only one of them asks the pool at a time, so that connections take turns.
+    asking: Option<StreamHandle>,
+}
+
+impl Lane {
+    #[inline]
+    fn is_empty(&self) -> bool {
+        self.asking.is_none() && self.queue.is_empty()
+    }
+}
+
+/// A message that fits into an ordinary window does not wait for the connection's larger ones.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Size {
+    Ordinary,
+    Large,
+}
+
+impl Size {
+    fn of(bytes: usize) -> Self {
+        if bytes <= STREAM_WINDOW_BYTES { Self::Ordinary } else { Self::Large }
+    }
+}
 
 #[derive(Debug)]
 pub(super) struct Uploads {
     /// The server's current SETTINGS_INITIAL_WINDOW_SIZE.
-    initial_window_bytes: usize,
+    pub(super) initial_window_bytes: usize,
     /// The part of `Session::bodies_bytes` that is covered by reservations.
     pub(super) admitted_bytes: usize,
     /// The sizes of the incomplete messages that have a reservation.
     arriving_bytes: usize,
     /// Bytes of such messages that were received since they last counted as progress.
     pub(super) received_bytes: usize,
-    queue: StreamQueue,
-    /// Only one stream asks the pool at a time, so that connections take turns.
-    asking: Option<StreamHandle>,
+    ordinary: Lane,
+    large: Lane,
 }
 
 impl Uploads {
@@ -54,14 +98,21 @@ impl Uploads {
             admitted_bytes: 0,
             arriving_bytes: 0,
             received_bytes: 0,
-            queue: StreamQueue::default(),
-            asking: None,
+            ordinary: Lane::default(),
+            large: Lane::default(),
         }
     }
 
     #[inline]
     pub(super) fn has_waiting(&self) -> bool {
-        self.asking.is_some() || !self.queue.is_empty()
+        !(self.ordinary.is_empty() && self.large.is_empty())
+    }
+
+    fn lane(&mut self, size: Size) -> &mut Lane {
+        match size {
+            Size::Ordinary => &mut self.ordinary,
+            Size::Large => &mut self.large,
+        }
     }
 
     pub(super) fn take_progress(&mut self) -> bool {
@@ -74,7 +125,7 @@ impl Uploads {
 
     #[cfg(test)]
     pub(super) fn queued(&self) -> usize {
-        self.queue.len()
+        self.ordinary.queue.len() + self.large.queue.len()
     }
 }
 
@@ -122,15 +173,21 @@ impl Session {
     pub(super) fn adjust_initial_window(&mut self) {
         let available = self.bounds.allowance.bytes;
         let bytes_max = self.bounds.connection_window_bytes;
-        if self.uploads.initial_window_bytes == STREAM_WINDOW_BYTES {
-            if available < STREAM_WINDOW_BYTES || self.unreserved_bytes() > bytes_max {
+        let current = self.uploads.initial_window_bytes;
+        let shared = shared_window_bytes(self.account.pool());
+        if available < current.min(shared) || self.unreserved_bytes() > bytes_max {
+            if current > LOWERED_WINDOW_BYTES {
                 self.set_initial_window(LOWERED_WINDOW_BYTES);
             }
-        } else if available >= 4 * STREAM_WINDOW_BYTES && self.unreserved_bytes() <= bytes_max / 2 {
+        } else if shared < current / 2 {
+            self.set_initial_window(shared);
+        } else if shared >= 2 * current
+            && available >= 4 * shared
+            && self.unreserved_bytes() <= bytes_max / 2
             // Streams that still wait would fill the restored window at once.
-            if !self.uploads.has_waiting() {
-                self.set_initial_window(STREAM_WINDOW_BYTES);
-            }
+            && !self.uploads.has_waiting()
+        {
+            self.set_initial_window(shared);
         }
     }
 
@@ -180,11 +237,11 @@ impl Session {
         }
     }
 
-    /// Returns true if a message of `bytes` bytes has got its reservation at once. One that fits
-    /// into an ordinary window does not wait for the connection's larger ones.
+    /// Returns true if a message of `bytes` bytes has got its reservation at once.
     pub(super) fn reserve_or_queue(&mut self, slot: usize, bytes: usize) -> bool {
-        let is_next = bytes <= STREAM_WINDOW_BYTES
-            || !self.uploads.has_waiting() && !self.has_enough_arriving();
+        let size = Size::of(bytes);
+        let is_next =
+            size == Size::Ordinary || self.uploads.large.is_empty() && !self.has_enough_arriving();
         let Some(stream) = self.streams.get_mut(slot) else { return false };
         let request = &mut stream.request;
         let reservation = request.reservation.insert(self.account.grant(Kind::Requests));
@@ -195,7 +252,7 @@ impl Session {
         request.admission = Admission::Waiting(bytes);
         // A request stream may still be queued for an earlier message, which arrived without waiting.
         if !std::mem::replace(&mut request.is_queued, true) {
-            self.uploads.queue.push(End::Back, slot, &self.streams);
+            self.uploads.lane(size).queue.push(End::Back, slot, &self.streams);
         }
         false
     }
@@ -215,16 +272,21 @@ impl Session {
     /// Opens the windows of the streams that get their reservations now. Returns early with the slot
     /// of one whose request had already arrived.
     pub(super) fn poll_uploads(&mut self, context: &Context<'_>) -> Option<usize> {
+        [Size::Ordinary, Size::Large].into_iter().find_map(|size| self.poll_lane(size, context))
+    }
+
+    fn poll_lane(&mut self, size: Size, context: &Context<'_>) -> Option<usize> {
         loop {
-            let slot = match self.uploads.asking.take().filter(|it| it.is_current(&self.streams)) {
+            let lane = self.uploads.lane(size);
+            let slot = match lane.asking.take().filter(|it| it.is_current(&self.streams)) {
                 Some(handle) => handle.slot,
                 None => {
-                    let slot = self.uploads.queue.pop(End::Front, &self.streams)?;
+                    let slot = lane.queue.pop(End::Front, &self.streams)?;
                     self.streams.get_mut(slot)?.request.is_queued = false;
                     slot
                 }
             };
-            let has_enough_arriving = self.has_enough_arriving();
+            let has_enough_arriving = size == Size::Large && self.has_enough_arriving();
             let stream = self.streams.get_mut(slot)?;
             let request = &mut stream.request;
             // Skip a stream that has ended, or got its message meanwhile.
@@ -234,7 +296,7 @@ impl Session {
                 reservation.stop_waiting();
             }
             if has_enough_arriving || poll_reserve(reservation, context, bytes).is_pending() {
-                self.uploads.asking = Some(StreamHandle { slot, id: stream.id });
+                self.uploads.lane(size).asking = Some(StreamHandle { slot, id: stream.id });
                 return None;
             }
             let is_complete = request.ended && request.streamed_body.is_none();
@@ -285,7 +347,10 @@ impl Session {
     /// reads on for a request that has its reservation.
     #[inline]
     pub(super) fn readable_bytes(&self) -> usize {
-        let held_bytes = self.unreserved_bytes() + self.incoming.partial_frame_bytes();
+        // A call has paid for a small request.
+        let paid_bytes = SMALL_REQUEST_BYTES * self.short_streams();
+        let held_bytes = self.unreserved_bytes().saturating_sub(paid_bytes)
+            + self.incoming.partial_frame_bytes();
         self.bounds.allowance.readable(if self.uploads.arriving_bytes > 0 { 0 } else { held_bytes })
     }
 
@@ -294,5 +359,26 @@ impl Session {
     #[inline]
     pub(super) fn must_pause_for_uploads(&self) -> bool {
         self.readable_bytes() == 0
+    }
+
+    /// Ends the waiting requests whose bytes keep the connection from reading.
+    #[cold]
+    pub(super) fn refuse_blocking_uploads(&mut self) -> Vec<SessionEvent> {
+        let blocking = self.streams.iter().filter(|(_, stream)| {
+            matches!(stream.request.admission, Admission::Waiting(_))
+                && stream.request.buffered_bytes() > SMALL_REQUEST_BYTES
+        });
+        // Clients repeat a refused call, and resume a stream that the service already has.
+        let code = |is_in_service| match is_in_service {
+            false => ErrorCode::REFUSED_STREAM,
+            true => ErrorCode::INTERNAL_ERROR,
+        };
+        let resets: Vec<_> =
+            blocking.map(|(slot, stream)| (slot, code(stream.call.is_in_service))).collect();
+        let reset = |(slot, code)| {
+            self.account.pool().count_refusal();
+            self.reset(slot, code)
+        };
+        resets.into_iter().filter_map(reset).collect()
     }
 }

@@ -404,6 +404,29 @@ fn leases_go_on_while_a_connection_exceeds_its_share() {
 }
 
 #[test]
+fn an_upload_that_waits_for_memory_holds_back_no_renewal() {
+    with_server(impatient(), async |server| {
+        let mut raw = server.raw().await;
+        until(|| server.connections.count() == 1).await;
+        let _others = [server.fill(Kind::Requests, 0), server.fill(Kind::Buffers, 0)];
+        let upload = frame(&vec![7; LARGE]);
+        let window = upload[..65_000].chunks(13_000).flat_map(|it| raw_frame(0, 0, 1, it));
+        let renewal = call(3, "/etcdserverpb.Lease/LeaseKeepAlive", b"lease");
+        let frames = [preface(), raw_frame(1, 4, 1, &headers(PUT)), window.collect(), renewal];
+        write(&mut raw, &frames.concat()).await;
+        until(|| server.toy.watches.borrow().len() == 1).await;
+
+        let (refusal, mut received) = (raw_frame(3, 0, 1, &[0, 0, 0, 7]), Vec::<u8>::new());
+        while !received.windows(refusal.len()).any(|it| it == refusal) {
+            let mut bytes = [0; 4096];
+            let count = patiently(raw.read(&mut bytes)).await.unwrap();
+            assert!(count > 0, "the connection stays open");
+            received.extend(&bytes[..count]);
+        }
+    });
+}
+
+#[test]
 fn waiting_campaigns_keep_no_reservation() {
     const ROUTE: &str = "/v3/election/campaign";
     const BYTES: usize = 200_000;

@@ -6,7 +6,7 @@ use urd_memory::reaper::STALL_TICKS;
 use urd_memory::{Grant, Kind, Pool};
 
 use super::*;
-use crate::options::FLOOR_BYTES;
+use crate::options::{CONNECTION_BYTES, FLOOR_BYTES};
 use crate::progress::{Delivery, PROGRESS_BYTES};
 
 const WATCH: &str = "/etcdserverpb.Watch/Watch";
@@ -87,6 +87,56 @@ fn only_a_few_requests_of_a_connection_arrive_at_a_time() {
     assert_eq!(stalled_after(&mut session, STALL_TICKS).len(), 6);
     session.reset(0, ErrorCode::CANCEL);
     assert_eq!(admit(&mut session), 6);
+}
+
+#[test]
+fn an_ordinary_request_does_not_wait_for_the_large_ones_of_its_connection() {
+    let mut session = limited_session();
+    let pool = session.account.pool().clone();
+    let cover = |bytes| Account::new(&pool, 0).cover(Kind::Requests, bytes);
+    let mut others: Vec<Grant> = (0..128).map(|_| cover(POOL_BYTES / 2 / 128)).collect();
+    assert_eq!(begin_puts(&mut session, 3), 0);
+    feed(&mut session, &call(7, &[7; 3000])).unwrap();
+    assert_eq!(admit(&mut session), 0);
+    others.pop();
+    assert_eq!(session.poll_uploads(&Context::from_waker(Waker::noop())), Some(3));
+    assert_eq!(admit(&mut session), 1);
+}
+
+#[test]
+fn the_windows_of_a_crowd_fit_into_the_buffers() {
+    let pool = Pool::new(56 << 20);
+    let mut windows = Vec::new();
+    let connect = |_| {
+        let mut session = session_with_settings();
+        session.account = Account::new(&pool, FLOOR_BYTES);
+        let grant = session.account.cover(Kind::Connections, CONNECTION_BYTES);
+        session.update_allowance();
+        session.adjust_initial_window();
+        windows.push(session.uploads.initial_window_bytes);
+        (session, grant)
+    };
+    let mut crowd: Vec<_> = (0..500).map(connect).collect();
+    assert_eq!(windows[50], STREAM_WINDOW_BYTES);
+    assert!(windows.iter().sum::<usize>() < pool.room(Kind::Buffers) / 4 * 3);
+
+    let (mut last, _grant) = crowd.pop().unwrap();
+    drop(crowd);
+    last.adjust_initial_window();
+    assert_eq!(last.uploads.initial_window_bytes, STREAM_WINDOW_BYTES);
+}
+
+#[test]
+fn waiting_requests_that_keep_to_the_lowered_window_do_not_pause_the_connection() {
+    let mut session = limited_session();
+    let _pressure = exhaust(&mut session);
+    let _others = session.account.cover(Kind::Requests, POOL_BYTES / 2);
+    assert_eq!(begin_puts(&mut session, 20), 0);
+    (0..20).for_each(|nth| send(&mut session, 2 * nth + 1, 1019));
+    assert!(!session.must_pause_for_uploads());
+    send(&mut session, 3, 4000);
+    assert!(session.must_pause_for_uploads());
+    assert!(matches!(session.refuse_blocking_uploads()[..], [SessionEvent::Reset(1)]));
 }
 
 #[test]
