@@ -32,7 +32,7 @@ use crate::progress::PROGRESS_BYTES;
 pub(super) const STREAM_WINDOW_BYTES: usize = WINDOW_DEFAULT as usize;
 /// The lowered initial window. Most reads, lease renewals and small writes fit into it.
 pub(super) const LOWERED_WINDOW_BYTES: usize = SMALL_REQUEST_BYTES;
-/// A connection asks for no further large reservation while its arriving messages have this
+/// A connection asks for no further large reservation while its large arriving messages have this
 /// fraction of the room for requests.
 const ARRIVING_DIVISOR: usize = 16;
 /// Initial windows are whole while connections and their calls have this fraction of the pool, and
@@ -85,6 +85,8 @@ pub(super) struct Uploads {
     pub(super) admitted_bytes: usize,
     /// The sizes of the incomplete messages that have a reservation.
     arriving_bytes: usize,
+    /// The part of those that is for [large](Size::Large) messages.
+    large_arriving_bytes: usize,
     /// Bytes of such messages that were received since they last counted as progress.
     pub(super) received_bytes: usize,
     ordinary: Lane,
@@ -97,6 +99,7 @@ impl Uploads {
             initial_window_bytes: STREAM_WINDOW_BYTES,
             admitted_bytes: 0,
             arriving_bytes: 0,
+            large_arriving_bytes: 0,
             received_bytes: 0,
             ordinary: Lane::default(),
             large: Lane::default(),
@@ -144,7 +147,10 @@ impl Session {
         let Some(stream) = self.streams.get_mut(slot) else { return };
         let bytes = stream.request.arriving_bytes();
         let counted = std::mem::replace(&mut stream.request.counted_arriving_bytes, bytes);
-        self.uploads.arriving_bytes = self.uploads.arriving_bytes + bytes - counted;
+        let large = |bytes| if Size::of(bytes) == Size::Large { bytes } else { 0 };
+        let Uploads { arriving_bytes, large_arriving_bytes, .. } = &mut self.uploads;
+        *arriving_bytes = *arriving_bytes + bytes - counted;
+        *large_arriving_bytes = *large_arriving_bytes + large(bytes) - large(counted);
     }
 
     /// Bytes of requests that are in the connection's buffers.
@@ -212,19 +218,19 @@ impl Session {
         if request.ended {
             return;
         }
-        let buffer_bytes_max = match request.admission {
-            // Some clients need an open window even for the empty frame that ends the request.
-            Admission::Admitted(bytes) => bytes + 1,
-            Admission::Waiting(_) => return,
-            Admission::NotNeeded => {
-                match request.needed_bytes(initial_bytes, self.bounds.message_bytes_max) {
-                    Some(bytes) => {
-                        self.reserve_or_queue(slot, bytes);
-                        return self.update_receive_window(slot);
-                    }
-                    None => initial_bytes,
-                }
+        // One stream renews all leases of a client, and the service takes its messages as they come.
+        let is_assured = stream.renews_leases && !stream.is_lasting;
+        let unreserved_max = if is_assured { STREAM_WINDOW_BYTES } else { initial_bytes };
+        let needed = request.needed_bytes(unreserved_max, self.bounds.message_bytes_max);
+        let buffer_bytes_max = match (request.admission, needed) {
+            (Admission::Waiting(_), _) => return,
+            (admission, Some(bytes)) if !admission.covers(bytes) => {
+                self.reserve_or_queue(slot, bytes);
+                return self.update_receive_window(slot);
             }
+            // Some clients need an open window even for the empty frame that ends the request.
+            (Admission::Admitted(bytes), _) => bytes + 1,
+            (Admission::NotNeeded, _) => unreserved_max,
         };
         let wanted = buffer_bytes_max as i64 - request.buffered_bytes() as i64;
         let window = initial_bytes as i64 + request.window_beyond_initial;
@@ -237,8 +243,10 @@ impl Session {
         }
     }
 
-    /// Returns true if a message of `bytes` bytes has got its reservation at once.
+    /// Returns true if a message of `bytes` bytes has got its reservation at once. It gives up an
+    /// earlier one that has turned out too small.
     pub(super) fn reserve_or_queue(&mut self, slot: usize, bytes: usize) -> bool {
+        self.end_upload(slot);
         let size = Size::of(bytes);
         let is_next =
             size == Size::Ordinary || self.uploads.large.is_empty() && !self.has_enough_arriving();
@@ -258,7 +266,8 @@ impl Session {
     }
 
     fn has_enough_arriving(&self) -> bool {
-        self.uploads.arriving_bytes > self.account.pool().room(Kind::Requests) / ARRIVING_DIVISOR
+        self.uploads.large_arriving_bytes
+            > self.account.pool().room(Kind::Requests) / ARRIVING_DIVISOR
     }
 
     fn admit(&mut self, slot: usize, bytes: usize) {

@@ -1,5 +1,6 @@
 //! A session without sockets, frame by frame.
 
+mod model;
 mod uploads;
 
 use urd_proto::http2::hpack::{NEW_NAME, Prefix, put_literal};

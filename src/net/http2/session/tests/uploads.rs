@@ -28,7 +28,7 @@ fn exhaust(session: &mut Session) -> Grant {
     held
 }
 
-fn open(session: &mut Session, stream: u32, path: &str) {
+pub(super) fn open(session: &mut Session, stream: u32, path: &str) {
     let mut block = vec![0x83, 0x86];
     for (name, value) in [(":path", path), ("content-type", "application/grpc")] {
         put_literal(&mut block, Prefix::WITH_INDEXING, NEW_NAME, name.as_bytes(), value.as_bytes());
@@ -101,6 +101,18 @@ fn an_ordinary_request_does_not_wait_for_the_large_ones_of_its_connection() {
     others.pop();
     assert_eq!(session.poll_uploads(&Context::from_waker(Waker::noop())), Some(3));
     assert_eq!(admit(&mut session), 1);
+}
+
+#[test]
+fn a_request_of_unknown_size_first_reserves_an_ordinary_window() {
+    let mut session = limited_session();
+    let _pressure = exhaust(&mut session);
+    feed(&mut session, &frame(kind::HEADERS, CALL, 1, b"\x83\x86\x04\x02/a")).unwrap();
+    for (bytes, reserved) in [(2000, STREAM_WINDOW_BYTES), (63_535, (1 << 20) + 5)] {
+        send(&mut session, 1, bytes);
+        assert_eq!(session.streams[0].request.admission, Admission::Admitted(reserved));
+        assert_eq!(session.unreserved_bytes(), 0);
+    }
 }
 
 #[test]
