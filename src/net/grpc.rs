@@ -10,7 +10,6 @@ use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
-use urd_proto::http2::frame::WINDOW_DEFAULT;
 use urd_rpc::status::too_large;
 use urd_rpc::{Code, Encoded, Status};
 
@@ -103,16 +102,14 @@ impl Assembler {
         head.map_or(0, |head| head.frame_bytes)
     }
 
-    /// The size to reserve for a request of `expected_bytes`. If that size is not exact, or the
-    /// message is compressed, it is first what a stream may buffer, and beyond that the limit.
+    /// The size to reserve for a request of `expected_bytes`. It is the limit if the size is not
+    /// exact, or if the message is compressed.
     pub(super) fn bytes_to_reserve(&self, expected_bytes: usize, has_length: bool) -> usize {
-        const WINDOW_BYTES: usize = WINDOW_DEFAULT as usize;
         // A body that is too large must be able to arrive until it is refused.
         let bytes_max = self.bytes_max + HEAD_BYTES;
         let is_exact =
             if self.frame_encoding.is_some() { !self.is_compressed() } else { has_length };
-        let guess = if expected_bytes <= WINDOW_BYTES { WINDOW_BYTES } else { bytes_max };
-        bytes_max.min(if is_exact { expected_bytes } else { guess })
+        if is_exact { expected_bytes.min(bytes_max) } else { bytes_max }
     }
 
     #[inline]

@@ -357,9 +357,11 @@ impl Session {
             return None;
         }
         let may_start = match admission {
-            Admission::NotNeeded if bytes <= SMALL_REQUEST_BYTES => true,
-            _ if !admission.covers(bytes) => self.reserve_or_queue(slot, bytes),
-            _ => matches!(admission, Admission::Admitted(_)),
+            Admission::Admitted(_) => true,
+            Admission::Waiting(_) => false,
+            Admission::NotNeeded => {
+                bytes <= SMALL_REQUEST_BYTES || self.reserve_or_queue(slot, bytes)
+            }
         };
         may_start.then_some(SessionEvent::RequestComplete(slot))
     }

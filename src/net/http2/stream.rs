@@ -78,14 +78,6 @@ pub(super) enum Admission {
     Admitted(usize),
 }
 
-impl Admission {
-    /// Whether the reservation that it has, or waits for, suffices for `bytes`.
-    #[inline]
-    pub(super) fn covers(self, bytes: usize) -> bool {
-        matches!(self, Self::Waiting(reserved) | Self::Admitted(reserved) if reserved >= bytes)
-    }
-}
-
 #[derive(Debug)]
 pub(super) struct IncomingRequest {
     /// The request's gRPC method or HTTP head. `None` once the request was passed to the service.

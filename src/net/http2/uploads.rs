@@ -218,19 +218,21 @@ impl Session {
         if request.ended {
             return;
         }
-        // One stream renews all leases of a client, and the service takes its messages as they come.
-        let is_assured = stream.renews_leases && !stream.is_lasting;
-        let unreserved_max = if is_assured { STREAM_WINDOW_BYTES } else { initial_bytes };
-        let needed = request.needed_bytes(unreserved_max, self.bounds.message_bytes_max);
-        let buffer_bytes_max = match (request.admission, needed) {
-            (Admission::Waiting(_), _) => return,
-            (admission, Some(bytes)) if !admission.covers(bytes) => {
-                self.reserve_or_queue(slot, bytes);
-                return self.update_receive_window(slot);
-            }
+        // One stream may renew thousands of leases, and the service takes its messages as they come.
+        let unreserved_max = if stream.renews_leases { STREAM_WINDOW_BYTES } else { initial_bytes };
+        let buffer_bytes_max = match request.admission {
             // Some clients need an open window even for the empty frame that ends the request.
-            (Admission::Admitted(bytes), _) => bytes + 1,
-            (Admission::NotNeeded, _) => unreserved_max,
+            Admission::Admitted(bytes) => bytes + 1,
+            Admission::Waiting(_) => return,
+            Admission::NotNeeded => {
+                match request.needed_bytes(unreserved_max, self.bounds.message_bytes_max) {
+                    Some(bytes) => {
+                        self.reserve_or_queue(slot, bytes);
+                        return self.update_receive_window(slot);
+                    }
+                    None => unreserved_max,
+                }
+            }
         };
         let wanted = buffer_bytes_max as i64 - request.buffered_bytes() as i64;
         let window = initial_bytes as i64 + request.window_beyond_initial;
@@ -243,10 +245,8 @@ impl Session {
         }
     }
 
-    /// Returns true if a message of `bytes` bytes has got its reservation at once. It gives up an
-    /// earlier one that has turned out too small.
+    /// Returns true if a message of `bytes` bytes has got its reservation at once.
     pub(super) fn reserve_or_queue(&mut self, slot: usize, bytes: usize) -> bool {
-        self.end_upload(slot);
         let size = Size::of(bytes);
         let is_next =
             size == Size::Ordinary || self.uploads.large.is_empty() && !self.has_enough_arriving();

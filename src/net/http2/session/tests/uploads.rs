@@ -104,14 +104,16 @@ fn an_ordinary_request_does_not_wait_for_the_large_ones_of_its_connection() {
 }
 
 #[test]
-fn a_request_of_unknown_size_first_reserves_an_ordinary_window() {
+fn every_stream_of_renewals_gets_a_whole_window() {
     let mut session = limited_session();
     let _pressure = exhaust(&mut session);
-    feed(&mut session, &frame(kind::HEADERS, CALL, 1, b"\x83\x86\x04\x02/a")).unwrap();
-    for (bytes, reserved) in [(2000, STREAM_WINDOW_BYTES), (63_535, (1 << 20) + 5)] {
-        send(&mut session, 1, bytes);
-        assert_eq!(session.streams[0].request.admission, Admission::Admitted(reserved));
-        assert_eq!(session.unreserved_bytes(), 0);
+    for stream in [1, 3, 5, 7] {
+        open(&mut session, stream, "/etcdserverpb.Lease/LeaseKeepAlive");
+        sent(&mut session);
+        announce(&mut session, stream, 0);
+        let increment = (STREAM_WINDOW_BYTES - SMALL_REQUEST_BYTES) as u32;
+        let update = (kind::WINDOW_UPDATE, 0, stream, increment.to_be_bytes().into());
+        assert_eq!(sent(&mut session), [update]);
     }
 }
 
