@@ -163,8 +163,9 @@ impl Session {
     /// client that goes on to send too much has ignored it.
     pub(super) fn reopen_connection_window(&mut self, increment: u32) -> Result<(), Http2Failure> {
         self.adjust_initial_window();
-        let bytes_max =
-            4 * self.bounds.connection_window_bytes + 2 * LOWERED_WINDOW_BYTES * self.streams.len();
+        let bytes_max = 4 * self.bounds.connection_window_bytes
+            + 2 * LOWERED_WINDOW_BYTES * self.streams.len()
+            + STREAM_WINDOW_BYTES * self.holdings.renewal_streams;
         if self.unreserved_bytes() > bytes_max {
             let reason = "stream windows exceeded";
             return Err(Http2Failure::Protocol(ErrorCode::FLOW_CONTROL_ERROR, reason));
@@ -181,18 +182,17 @@ impl Session {
         let bytes_max = self.bounds.connection_window_bytes;
         let current = self.uploads.initial_window_bytes;
         let shared = shared_window_bytes(self.account.pool());
+        let may_grow = || {
+            // Streams that still wait would fill the restored window at once.
+            !self.uploads.has_waiting()
+                && available >= 4 * shared
+                && self.unreserved_bytes() <= bytes_max / 2
+        };
         if available < current.min(shared) || self.unreserved_bytes() > bytes_max {
             if current > LOWERED_WINDOW_BYTES {
                 self.set_initial_window(LOWERED_WINDOW_BYTES);
             }
-        } else if shared < current / 2 {
-            self.set_initial_window(shared);
-        } else if shared >= 2 * current
-            && available >= 4 * shared
-            && self.unreserved_bytes() <= bytes_max / 2
-            // Streams that still wait would fill the restored window at once.
-            && !self.uploads.has_waiting()
-        {
+        } else if shared < current / 2 || shared >= 2 * current && may_grow() {
             self.set_initial_window(shared);
         }
     }

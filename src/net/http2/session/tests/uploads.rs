@@ -104,16 +104,19 @@ fn an_ordinary_request_does_not_wait_for_the_large_ones_of_its_connection() {
 }
 
 #[test]
-fn every_stream_of_renewals_gets_a_whole_window() {
+fn every_stream_of_renewals_may_fill_a_whole_window() {
     let mut session = limited_session();
+    session.bounds.connection_window_bytes = STREAM_WINDOW_BYTES;
+    session.receive_window = ReceiveWindow::new(STREAM_WINDOW_BYTES as u32);
     let _pressure = exhaust(&mut session);
-    for stream in [1, 3, 5, 7] {
+    for stream in (1..40).step_by(2) {
         open(&mut session, stream, "/etcdserverpb.Lease/LeaseKeepAlive");
         sent(&mut session);
         announce(&mut session, stream, 0);
         let increment = (STREAM_WINDOW_BYTES - SMALL_REQUEST_BYTES) as u32;
         let update = (kind::WINDOW_UPDATE, 0, stream, increment.to_be_bytes().into());
-        assert_eq!(sent(&mut session), [update]);
+        assert!(sent(&mut session).contains(&update));
+        send(&mut session, stream, 60_000);
     }
 }
 
