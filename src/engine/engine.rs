@@ -176,7 +176,7 @@ impl Engine {
         let entry =
             IndexEntry { key, id, is_live, was_live: previous.is_some(), payload: metadata };
         keys.insert(point.buffer_position, &entry);
-        if keys.is_buffer_full(sizes) {
+        if keys.is_buffer_full(sizes.buffer_entries) {
             keys.seal_buffer(&mut self.key_merges, history.compacted_before, sizes);
         }
     }
@@ -232,7 +232,7 @@ impl Engine {
             self.get(key).map_or(true, |stored| stored.map(<[u8]>::len) == Some(value_bytes)),
             "invariant: the caller knows the record"
         );
-        let position = self.data.tables.buffer_position_of(key, ChangeId::MAX);
+        let position = self.data.tables.buffer_position_in_order(key);
         self.write_table_record(position, key, Some(value_bytes), None);
     }
 
@@ -273,7 +273,7 @@ impl Engine {
             payload,
         };
         tables.insert(buffer_position, &entry);
-        if tables.is_buffer_full(sizes) {
+        if tables.is_buffer_full(sizes.table_buffer_entries) {
             tables.seal_buffer(&mut self.table_merges, ALL_COMPACTED, sizes);
         }
     }

@@ -23,9 +23,12 @@ const JOBS_EXPECTED: u64 = 12;
 /// make three levels of branches.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EngineSizes {
-    /// An index's write buffer becomes a run at this many entries. It is small because it uses
+    /// The write buffer of the keys becomes a run at this many entries. It is small because it uses
     /// insertion sort. At least 1.
     pub buffer_entries: usize,
+    /// The same for the tables. Their large changes, such as an expiry or the deletion of a directory,
+    /// come in order, which makes insertions cheaper than the merges that they save.
+    pub table_buffer_entries: usize,
     /// Runs in memory up to this total size are merged in one step. Larger merges proceed
     /// incrementally.
     pub merge_at_once_bytes: u64,
@@ -64,6 +67,7 @@ impl EngineSizes {
     /// The default sizes.
     pub const PRODUCTION: Self = Self {
         buffer_entries: 256,
+        table_buffer_entries: 4096,
         merge_at_once_bytes: 128 << 10,
         merge_step_bytes: 1024,
         merge_start_steps: 1 << 16,
@@ -82,6 +86,7 @@ impl EngineSizes {
     /// Sizes for tests, which some hundred changes exceed.
     pub const SMALL: Self = Self {
         buffer_entries: 16,
+        table_buffer_entries: 16,
         merge_at_once_bytes: 2 << 10,
         merge_step_bytes: 64,
         merge_start_steps: 16,
@@ -103,7 +108,10 @@ impl EngineSizes {
 
     /// Panics if a size is outside the bounds that its field documents.
     pub(crate) fn assert_valid(&self) {
-        assert!(self.buffer_entries >= 1, "invariant: a write buffer takes an entry: {self:?}");
+        assert!(
+            self.buffer_entries.min(self.table_buffer_entries) >= 1,
+            "invariant: a write buffer takes an entry: {self:?}"
+        );
         assert!(
             (1..=BYTES_MAX).contains(&self.memory_segment_bytes)
                 && (1..=BYTES_MAX as u64).contains(&self.file_segment_bytes),

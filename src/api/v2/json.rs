@@ -1,6 +1,6 @@
 //! JSON bodies with the same bytes as etcd's: order of fields, omitted fields, escapes.
 
-use std::fmt::{Display, Write as _};
+use std::fmt::Write as _;
 
 use urd_base::go::push_json;
 use urd_base::rfc3339::Rfc3339Time;
@@ -60,12 +60,13 @@ pub(super) fn message(text: &str) -> String {
     format!(r#"{{"message":{}}}"#, quoted(text))
 }
 
-fn push_display(text: &mut String, value: impl Display) {
-    write!(text, "{value}").expect("invariant: a String takes any text");
+fn push_number(text: &mut String, name: &str, value: impl itoa::Integer) {
+    begin_field(text, name).push_str(itoa::Buffer::new().format(value));
 }
 
 /// Begins a field of the JSON object that `text` ends in. The caller appends the value to the
 /// returned text.
+#[inline]
 fn begin_field<'a>(text: &'a mut String, name: &str) -> &'a mut String {
     let opening = if text.ends_with('{') { "\"" } else { ",\"" };
     text.extend([opening, name, "\":"]);
@@ -87,13 +88,11 @@ fn push_node(text: &mut String, node: &EventNode) {
         begin_field(text, "dir").push_str("true");
     }
     if let Some(expiration) = node.expiration {
-        push_display(
-            begin_field(text, "expiration"),
-            format_args!("\"{}\"", Rfc3339Time(expiration)),
-        );
+        write!(begin_field(text, "expiration"), "\"{}\"", Rfc3339Time(expiration))
+            .expect("invariant: a String takes any text");
     }
     if node.ttl != 0 {
-        push_display(begin_field(text, "ttl"), node.ttl);
+        push_number(text, "ttl", node.ttl);
     }
     if let Some((first, others)) = node.nodes.split_first() {
         begin_field(text, "nodes").push('[');
@@ -105,10 +104,10 @@ fn push_node(text: &mut String, node: &EventNode) {
         text.push(']');
     }
     if node.modified_index != 0 {
-        push_display(begin_field(text, "modifiedIndex"), node.modified_index);
+        push_number(text, "modifiedIndex", node.modified_index);
     }
     if node.created_index != 0 {
-        push_display(begin_field(text, "createdIndex"), node.created_index);
+        push_number(text, "createdIndex", node.created_index);
     }
     text.push('}');
 }

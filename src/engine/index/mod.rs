@@ -112,6 +112,17 @@ impl Index {
         unwrap_heap_read(self.buffer_as_leaf().count_before(key, id))
     }
 
+    /// The position of a new entry of `key`, which is likely to follow all that are in the write buffer.
+    #[inline]
+    pub(crate) fn buffer_position_in_order(&self, key: &[u8]) -> usize {
+        let buffer = self.buffer_as_leaf();
+        let last = unwrap_heap_read(buffer.get(buffer.len().wrapping_sub(1)));
+        if last.is_none_or(|last| last.key < key) {
+            return buffer.len();
+        }
+        self.buffer_position_of(key, ChangeId::MAX)
+    }
+
     /// Returns the newest entry of `key` up to `until`, and the position of `(key, until)` in the
     /// write buffer.
     #[inline]

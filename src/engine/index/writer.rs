@@ -84,9 +84,8 @@ impl Index {
     }
 
     #[inline]
-    pub(crate) fn is_buffer_full(&self, sizes: &EngineSizes) -> bool {
-        self.buffer_slots.len() >= sizes.buffer_entries
-            || self.buffer_cells.len() >= BUFFER_BYTES_MAX
+    pub(crate) fn is_buffer_full(&self, entries_max: usize) -> bool {
+        self.buffer_slots.len() >= entries_max || self.buffer_cells.len() >= BUFFER_BYTES_MAX
     }
 
     pub(crate) fn is_buffer_cheap_to_copy(&self) -> bool {

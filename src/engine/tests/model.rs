@@ -353,6 +353,7 @@ fn the_engine_agrees_with_a_map() {
 fn the_data_do_not_depend_on_the_sizes() {
     let smallest = EngineSizes {
         buffer_entries: 1,
+        table_buffer_entries: 1,
         merge_at_once_bytes: 0,
         merge_step_bytes: 0,
         merge_start_steps: 0,

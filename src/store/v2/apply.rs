@@ -17,7 +17,7 @@ use super::history::{self, ValueUses};
 use super::keys;
 use super::meta::{Counts, OutcomeCounts, V2Meta};
 use super::path::V2Path;
-use super::record::{NodeRecord, is_dir};
+use super::record::{NodeRecord, has_other_records, is_dir};
 use super::request::{Expiry, V2Request, WriteAction};
 use super::value::NodeValue;
 use crate::failure::{RequestFailure, separate_damage};
@@ -28,9 +28,9 @@ use crate::work::{self, spend};
 const EXPIRATION_MIN: i64 = 946_684_800 * 1_000_000_000;
 /// A v2 directory's contents are removed in groups of this many nodes, which bounds the memory for
 /// their names.
-const REMOVED_PER_BATCH: usize = 256;
+const REMOVED_PER_BATCH: usize = 1024;
 /// So many expired nodes share one search of the table of expirations.
-const DUE_PER_BATCH: usize = 32;
+const DUE_PER_BATCH: usize = 128;
 
 /// Path of a node that is stored beside v2's users and roles. Its value is [`AUTH_IS_ENABLED`]
 /// while v2's authentication is on.
@@ -122,8 +122,8 @@ impl V2Progress {
                 pending_contents: &mut self.pending_contents,
             };
             self.last_expired = writer.expire(&path, expiration, request.history)?;
-            if let Some(prefix) = &self.pending_contents {
-                self.due_paths.retain(|(it, _)| !keys::node(it.as_str()).starts_with(prefix));
+            if self.pending_contents.is_some() {
+                self.due_paths.retain(|(it, _)| !it.is_within(path.as_str()));
             }
             spend(work, work::DELETED_KEY_COST + path.as_str().len());
             self.removed_nodes += 1;
@@ -155,33 +155,36 @@ impl V2Progress {
             if *work == 0 {
                 return Poll::Pending;
             }
-            // Collect a batch of nodes first, since the cursor borrows the engine. Each may also
-            // have a record in the table of expirations.
-            let mut batch = Vec::new();
+            // Collect a batch of nodes first, since the cursor borrows the engine.
+            let (mut key_bytes, mut batch) = (Vec::new(), Vec::with_capacity(REMOVED_PER_BATCH));
             let from = prefix.max(&self.last_removed);
             let mut records = engine.cursor_in(from, prefix_end(prefix).into())?;
             while *work > 0
                 && batch.len() < REMOVED_PER_BATCH
                 && let Some((key, value)) = records.try_next()?
             {
-                let record = NodeRecord::decode_or_panic(value);
                 spend(work, work::DELETED_KEY_COST + key.len() + value.len());
-                let apart = record.value.reference().map(|value| (value, record.modified));
-                batch.push((key.to_vec(), value.len(), record.expiring_key(key), apart));
+                let record = has_other_records(value).then(|| NodeRecord::decode_or_panic(value));
+                batch.push((key_bytes.len()..key_bytes.len() + key.len(), value.len(), record));
+                key_bytes.extend_from_slice(key);
             }
-            self.last_removed = batch.last().map(|(key, ..)| key.clone()).unwrap_or_default();
+            let last_key = batch.last().map(|(key, ..)| key_bytes[key.clone()].to_vec());
+            self.last_removed = last_key.unwrap_or_default();
             if batch.is_empty() {
                 self.pending_contents = None;
             }
             self.removed_nodes += batch.len() as u64;
-            for (key, value_bytes, expiring_key, apart) in batch {
-                if let Some((value, modified)) = apart {
-                    history::release_value(engine, value, modified)?;
+            for (key, value_bytes, record) in batch {
+                let key = &key_bytes[key];
+                if let Some(record) = record {
+                    if let Some(value) = record.value.reference() {
+                        history::release_value(engine, value, record.modified)?;
+                    }
+                    if let Some(expiring_key) = record.expiring_key(key) {
+                        engine.remove_known(&expiring_key, 0);
+                    }
                 }
-                if let Some(expiring_key) = expiring_key {
-                    engine.remove_known(&expiring_key, 0);
-                }
-                engine.remove_known(&key, value_bytes);
+                engine.remove_known(key, value_bytes);
             }
         }
         Poll::Ready(Ok(()))
@@ -374,7 +377,7 @@ impl NodeWriter<'_> {
         if existing.dir && !request.recursive && !self.is_empty_directory(path)? {
             return Err(self.error(V2ErrorCode::DirNotEmpty, path.as_str()).into());
         }
-        Ok(self.remove_node(EventAction::Delete, path, &existing)?)
+        Ok(self.remove_node(EventAction::Delete, path, existing)?)
     }
 
     fn compare_and_delete(
@@ -383,7 +386,7 @@ impl NodeWriter<'_> {
         request: &V2Request,
     ) -> Result<V2Event, RequestFailure<V2Error>> {
         let existing = self.find_if_compare_holds(path, request)?;
-        Ok(self.remove_node(EventAction::CompareAndDelete, path, &existing)?)
+        Ok(self.remove_node(EventAction::CompareAndDelete, path, existing)?)
     }
 
     /// Finds the v2 key at `path`. Fails if it is a directory, or does not match the request's
@@ -400,7 +403,7 @@ impl NodeWriter<'_> {
             return Err(self.error(V2ErrorCode::NotFile, cause).into());
         }
         let V2Request { prev_value, prev_index, .. } = request;
-        let value = existing.value.load(self.engine)?;
+        let value = existing.value.clone().load(self.engine)?;
         let value_matches = prev_value.is_empty() || *prev_value == value;
         let index_matches = *prev_index == 0 || *prev_index == existing.modified;
         let text = |value| String::from_utf8_lossy(value);
@@ -447,7 +450,9 @@ impl NodeWriter<'_> {
         let index = self.next_index();
         // The event always reports the new index, also for an updated directory, whose record keeps
         // the old one.
-        let to_node = |record: &NodeRecord| record.to_node(self.engine, path.as_str(), self.now);
+        let to_node = |record: &NodeRecord| {
+            record.clone().into_node(self.engine, path.as_str().into(), self.now)
+        };
         let node = EventNode { modified_index: index, ..to_node(record)? };
         let prev_node = previous.map(to_node).transpose()?;
         self.uses.value = record.value.reference();
@@ -461,11 +466,11 @@ impl NodeWriter<'_> {
         &mut self,
         action: EventAction,
         path: &V2Path,
-        existing: &NodeRecord,
+        existing: NodeRecord,
     ) -> Checked<V2Event> {
         let key = keys::node(path.as_str());
         *self.pending_contents = existing.dir.then(|| keys::contents_prefix(&key));
-        self.remove_expiration(path, existing);
+        self.remove_expiration(path, &existing);
         self.engine.remove_known(&key, existing.encode().len());
         let node = EventNode {
             key: path.as_str().to_owned(),
@@ -474,8 +479,8 @@ impl NodeWriter<'_> {
             created_index: existing.created,
             ..EventNode::default()
         };
-        let prev_node = Some(existing.to_node(self.engine, path.as_str(), self.now)?);
         self.uses.prev_value = existing.value.reference();
+        let prev_node = Some(existing.into_node(self.engine, node.key.clone(), self.now)?);
         Ok(V2Event { action, index: node.modified_index, node, prev_node })
     }
 
@@ -495,10 +500,11 @@ impl NodeWriter<'_> {
     fn expire(&mut self, path: &V2Path, expiration: i64, events_max: u64) -> Checked<Vec<u8>> {
         let existing = separate_damage(self.find(path))?;
         let existing = existing.unwrap_or_else(|error| panic!("invariant: it is there: {error}"));
-        let event = self.remove_node(EventAction::Expire, path, &existing)?;
+        let expiring_key = keys::expiring(expiration, existing.created, &keys::node(path.as_str()));
+        let event = self.remove_node(EventAction::Expire, path, existing)?;
         let is_refresh = false;
         self.append_event(&event, is_refresh, events_max)?;
         self.v2_meta.counts.expired += 1;
-        Ok(keys::expiring(expiration, existing.created, &keys::node(path.as_str())))
+        Ok(expiring_key)
     }
 }

@@ -96,11 +96,11 @@ impl V2Listing {
         // The contents of a directory follow it as one range of table keys. A file has none, so its
         // range is empty.
         let next_key = if record.dir { keys::contents_prefix(&key) } else { end_key.clone() };
-        let read_bytes = record.value.bytes();
+        let (read_bytes, is_key) = (record.value.bytes(), !record.dir);
         let unread_key = (read_bytes > READ_AT_ONCE_BYTES_MAX).then(|| path.clone());
         let open_nodes = match unread_key {
             Some(_) => Vec::new(),
-            None => vec![(key, record.to_node(view.snapshot(), path.as_str(), now)?)],
+            None => vec![(key, record.into_node(view.snapshot(), path.to_string(), now)?)],
         };
         Ok(Ok(Self {
             view,
@@ -110,7 +110,7 @@ impl V2Listing {
             end_key,
             open_nodes,
             unread_key,
-            is_key: !record.dir,
+            is_key,
             read_bytes,
             read_nodes: 0,
         }))
@@ -140,7 +140,7 @@ impl V2Listing {
             let key = keys::node(path.as_str());
             let record = view.snapshot().get(&key)?.expect("invariant: the view has this key");
             let record = NodeRecord::decode_or_panic(record);
-            open_nodes.push((key, record.to_node(view.snapshot(), path.as_str(), *now)?));
+            open_nodes.push((key, record.into_node(view.snapshot(), path.to_string(), *now)?));
             return Ok(self.take_if_complete());
         }
         let mut cursor = view.snapshot().cursor_in(next_key, end_key.clone())?;
@@ -154,20 +154,22 @@ impl V2Listing {
             visited_nodes += 1;
             let path =
                 keys::parse_node_path(key).expect("invariant: a node's key was written here");
-            let path = V2Path::from_normalized(path);
-            let is_hidden = path.name().starts_with('_');
+            let is_hidden = keys::is_hidden(key);
+            let has_listed_contents = is_dir(value) && *recursive && !is_hidden;
             if !is_hidden {
                 let record = NodeRecord::decode_or_panic(value);
-                *read_bytes += path.as_str().len() + value.len() + record.value.bytes_apart();
+                *read_bytes += path.len() + value.len() + record.value.bytes_apart();
                 *read_nodes += 1;
                 // Nodes come depth first. `open_nodes` is the path to the current one; a node that
                 // leaves it is added to its parent.
                 close_directories(open_nodes, key);
-                open_nodes
-                    .push((key.to_vec(), record.to_node(view.snapshot(), path.as_str(), *now)?));
+                let node = record.into_node(view.snapshot(), path, *now)?;
+                match open_nodes.last_mut() {
+                    Some((_, parent)) if !has_listed_contents => parent.nodes.push(node),
+                    _ => open_nodes.push((key.to_vec(), node)),
+                }
             }
-            // Skip the contents of a hidden directory, and without `recursive` of any subdirectory.
-            if (is_hidden || !*recursive) && is_dir(value) {
+            if is_dir(value) && !has_listed_contents {
                 cursor.skip_to(&keys::subtree_end(key))?;
             }
         }
@@ -241,7 +243,7 @@ impl View {
     pub fn v2_for_each_node(&self, mut visit: impl FnMut(EventNode)) -> Checked<()> {
         let mut records = TableScan::new(self.snapshot(), &keys::node("/"), keys::parse_node_path)?;
         while let Some((path, value)) = records.try_next()? {
-            visit(NodeRecord::decode_or_panic(value).to_node(self.snapshot(), &path, 0)?);
+            visit(NodeRecord::decode_or_panic(value).into_node(self.snapshot(), path, 0)?);
         }
         Ok(())
     }

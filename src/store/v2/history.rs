@@ -124,8 +124,12 @@ pub(super) fn append_event(
     };
     // Store the nodes without their key, which the record has once in `Head`, and without a
     // directory's contents.
-    let without_key =
-        |node: &EventNode| EventNode { key: String::new(), nodes: Vec::new(), ..node.clone() };
+    let without_key = |node: &EventNode| EventNode {
+        key: String::new(),
+        nodes: Vec::new(),
+        value: node.value.clone(),
+        ..*node
+    };
     let mut body = Body {
         node: Some(without_key(&event.node)),
         prev_node: event.prev_node.as_ref().map(without_key),

@@ -58,6 +58,11 @@ pub(super) fn is_within(key: &[u8], above: &[u8]) -> bool {
     key.strip_prefix(above).is_some_and(|rest| rest.first() == Some(&SEPARATOR))
 }
 
+/// Whether the name of a key's node begins with `_`.
+pub(super) fn is_hidden(key: &[u8]) -> bool {
+    key.rsplit(|byte| *byte == SEPARATOR).next().is_some_and(|name| name.starts_with(b"_"))
+}
+
 pub(crate) fn parse_node_path(key: &[u8]) -> Option<String> {
     decode_path(key.strip_prefix(&[V2_NODE])?)
 }

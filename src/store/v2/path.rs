@@ -56,11 +56,6 @@ impl V2Path {
         self.0 == "/" || self.0.strip_prefix(AUTH) == Some("/")
     }
 
-    /// The path's last component, such as `b` for `/a/b`. Empty for the root.
-    pub fn name(&self) -> &str {
-        self.0.rsplit('/').next().unwrap_or_default()
-    }
-
     pub fn is_too_long(&self) -> bool {
         self.0.len() > limits::V2_PATH_BYTES_MAX || self.parts().count() > limits::V2_PATH_PARTS_MAX
     }

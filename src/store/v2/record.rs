@@ -110,9 +110,14 @@ impl NodeRecord {
     }
 
     /// The node as a response shows it at `now`, without a directory's contents.
-    pub(super) fn to_node(&self, reader: &EngineReader, key: &str, now: i64) -> Checked<EventNode> {
+    pub(super) fn into_node(
+        self,
+        reader: &EngineReader,
+        key: String,
+        now: i64,
+    ) -> Checked<EventNode> {
         Ok(EventNode {
-            key: key.to_owned(),
+            key,
             value: (!self.dir).then(|| self.value.load(reader)).transpose()?,
             dir: self.dir,
             expiration: self.expiration,
@@ -127,6 +132,11 @@ impl NodeRecord {
 /// Whether the encoded v2 node is a directory.
 pub(super) fn is_dir(bytes: &[u8]) -> bool {
     bytes.first().is_some_and(|flags| flags & FLAG_DIR != 0)
+}
+
+/// Whether an encoded node has further records, for its expiration or its value.
+pub(super) fn has_other_records(bytes: &[u8]) -> bool {
+    bytes.first().is_some_and(|flags| flags & (FLAG_EXPIRES | FLAG_APART) != 0)
 }
 
 /// The length of an encoded node's value if that is apart, or else 0.

@@ -51,9 +51,9 @@ impl NodeValue {
         Self::Apart(ValueRef { id: index, bytes })
     }
 
-    pub(super) fn load(&self, reader: &EngineReader) -> Checked<Bytes> {
+    pub(super) fn load(self, reader: &EngineReader) -> Checked<Bytes> {
         Ok(match self {
-            Self::Inline(value) => value.clone(),
+            Self::Inline(value) => value,
             Self::Apart(value) => Bytes::copy_from_slice(value.load(reader)?),
         })
     }

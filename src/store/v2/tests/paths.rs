@@ -26,10 +26,8 @@ fn parts_and_ancestors() {
     let path = V2Path::new("/a/bc/d");
     assert_eq!(path.parts().collect::<Vec<_>>(), ["a", "bc", "d"]);
     assert_eq!(path.ancestors().collect::<Vec<_>>(), ["/a", "/a/bc"]);
-    assert_eq!(path.name(), "d");
     assert_eq!(V2Path::root().ancestors().count(), 0);
     assert_eq!(V2Path::new("/a").ancestors().count(), 0);
-    assert_eq!(V2Path::root().name(), "");
     for (path, above, is_within) in [
         ("/a/b", "/a", true),
         ("/a/b", "/", true),

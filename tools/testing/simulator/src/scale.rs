@@ -73,8 +73,10 @@ fn draw_load(rng: &mut Rng) -> LoadShape {
 
 fn draw_engine(rng: &mut Rng) -> EngineSizes {
     let most = EngineSizes::PRODUCTION;
+    let buffer_entries = draw(rng, 1, most.buffer_entries);
     EngineSizes {
-        buffer_entries: draw(rng, 1, most.buffer_entries),
+        buffer_entries,
+        table_buffer_entries: buffer_entries,
         merge_at_once_bytes: draw(rng, 1, most.merge_at_once_bytes as usize) as u64,
         merge_step_bytes: draw(rng, 1, most.merge_step_bytes),
         merge_start_steps: draw(rng, 1, most.merge_start_steps as usize) as u64,
