@@ -342,7 +342,9 @@ impl<S: Service> Connection<'_, S> {
         let is_held_back = session.awaits_share || !self.waiting_requests.is_empty();
         if is_paused && session.must_pause_for_uploads() || is_held_back && session.is_over_share()
         {
-            if self.awaited_buffers.poll_resize(context, 2 * FLOOR_BYTES).is_ready() {
+            // The account's charge is rounded up, so less would be granted without the pool having any.
+            let bytes = 2 * FLOOR_BYTES + session.account.held()[Kind::Buffers] / 4;
+            if self.awaited_buffers.poll_resize(context, bytes).is_ready() {
                 self.awaited_buffers.shrink_to(0);
                 self.connections.continue_later(self.control);
             }
