@@ -95,10 +95,7 @@ impl<'a> RunCursor<'a> {
         let Some(Tree { run, .. }) = self.tree else { return self.seek(key, id) };
         // A position at either end of a node may belong to another one.
         let is_inside = |node: &RunNode<'_>, count| 0 < count && count < node.len();
-        // The parent is in the CPU's cache, and may save the search of the leaf.
-        let next_child = self.parent.node.get(self.parent.child_index + 1)?;
-        let is_beyond_leaf = next_child.is_some_and(|it| it.compare_with(key, id).is_le());
-        self.entry_index = if is_beyond_leaf { 0 } else { self.leaf.count_before(key, id)? };
+        self.entry_index = self.leaf.count_before(key, id)?;
         if !is_inside(&self.leaf, self.entry_index) {
             let children = self.parent.node.count_up_to(key, id)?;
             if !is_inside(&self.parent.node, children) {
