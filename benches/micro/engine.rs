@@ -121,7 +121,7 @@ fn list(snapshot: &EngineSnapshot, keys: u64) -> u64 {
             snapshot.keys_from(&key(rng.u64(..keys)), ChangeId::MAX).expect("the files are sound");
         let found = std::iter::from_fn(|| cursor.try_next(None).expect("the files are sound"));
         let ids: Vec<_> = found.take(LIST_KEYS).filter_map(|(_, entry)| Some(entry?.id)).collect();
-        snapshot.prefetch_changes(ids.iter().copied()).expect("the files are sound");
+        snapshot.prefetch_changes(ids.iter().copied(), drop).expect("the files are sound");
         ids.iter()
             .filter_map(|id| snapshot.change(*id).expect("the files are sound"))
             .for_each(|it| hash.add(&it.key[8..16]));

@@ -77,7 +77,7 @@ pub use offer::remove_received_files;
 pub use open::{open, read, unlisted_files};
 pub use patch::HistoryPatch;
 pub use reader::{
-    EngineReader, EngineSnapshot, EngineStatistics, VersionCursor, table_record_bytes,
+    EngineReader, EngineSnapshot, EngineStatistics, RecordPlace, VersionCursor, table_record_bytes,
 };
 pub use run::{Direction, IndexEntry, Residence};
 pub use salvage::StoreSalvage;

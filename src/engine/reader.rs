@@ -64,6 +64,10 @@ impl EngineStatistics {
     }
 }
 
+/// Where [`EngineReader::prefetch_changes`] has found a record. The default is an unknown place.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct RecordPlace<'a>(&'a [u8]);
+
 #[derive(Default)]
 pub struct EngineReader {
     pub(crate) keys: Index,
@@ -259,6 +263,17 @@ impl EngineReader {
         Ok(Some(records.read(index)?.0))
     }
 
+    /// Like [`EngineReader::change`], without a search if the record is at `place`.
+    #[inline]
+    pub fn change_at<'a>(
+        &'a self,
+        id: ChangeId,
+        place: RecordPlace<'a>,
+    ) -> Checked<Option<HistoryChange<'a>>> {
+        // The record's checksum covers its id. If it is wrong, the search reports the damage.
+        HistoryChange::decode(id, place.0).map_or_else(|| self.change(id), |it| Ok(Some(it)))
+    }
+
     /// The encoded history record `id`, for repairing another member's damaged copy. `None` if it
     /// is missing or damaged here too.
     pub fn record(&self, id: ChangeId) -> Option<&[u8]> {
@@ -334,16 +349,25 @@ impl EngineReader {
 /// Prefetching and advice to the kernel, which change only the speed of reads.
 impl EngineReader {
     /// Prefetches the first bytes of the records `ids` into the CPU's cache. If the kernel's
-    /// read-ahead is turned off, requests the records from the disk instead.
-    pub fn prefetch_changes(&self, ids: impl Iterator<Item = ChangeId> + Clone) -> Checked<()> {
+    /// read-ahead is turned off, requests the records from the disk instead. `found` gets the place
+    /// of each.
+    pub fn prefetch_changes<'a>(
+        &'a self,
+        ids: impl Iterator<Item = ChangeId> + Clone,
+        mut found: impl FnMut(RecordPlace<'a>),
+    ) -> Checked<()> {
         // The searches below read the slots.
         for id in ids.clone() {
             self.history.prefetch_slot(id);
         }
         let is_read_ahead_off = self.expects_scattered_reads();
         for id in ids {
-            let Some((records, index)) = self.history.find(id)? else { continue };
+            let Some((records, index)) = self.history.find(id)? else {
+                found(RecordPlace::default());
+                continue;
+            };
             let range = records.byte_range(index)?;
+            found(RecordPlace(records.unverified_bytes(range.clone())));
             if is_read_ahead_off {
                 records.prefetch_from_disk(range)
             } else {

@@ -16,6 +16,9 @@ use urd_store::v2::Expiry;
 use urd_store::{Checked, View};
 
 const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// Nodes expire when the clock reaches a multiple of this, so that many share one durable write.
+/// etcd's step is five times as long.
+const STEP_NANOSECONDS: i64 = 100_000_000;
 
 /// Proposes the expiry of v2 nodes, one entry at a time.
 #[derive(Debug)]
@@ -54,9 +57,10 @@ impl V2Expiry {
 
     pub(crate) fn wants_to_propose(&self, now: Instant, unix_nanoseconds: i64) -> bool {
         let waits_for_retry = self.retry_at.is_some_and(|retry_at| now < retry_at);
+        let step_begin = unix_nanoseconds - unix_nanoseconds % STEP_NANOSECONDS;
         !self.is_in_flight
             && !waits_for_retry
-            && self.earliest_expiration.is_some_and(|expiration| expiration <= unix_nanoseconds)
+            && self.earliest_expiration.is_some_and(|expiration| expiration <= step_begin)
     }
 
     /// The batch that expires v2 nodes, if any are due. Report its outcome to [`V2Expiry::applied`]
@@ -155,8 +159,8 @@ mod tests {
         bench.apply(batch);
         bench.expiry.applied();
         assert_eq!(bench.nodes(), 1);
-        assert!(bench.propose(0, T + 4).is_none());
-        assert!(bench.propose(0, T + 5).is_some());
+        assert!(bench.propose(0, T + STEP_NANOSECONDS - 1).is_none(), "once in a step");
+        assert!(bench.propose(0, T + STEP_NANOSECONDS).is_some());
     }
 
     #[test]

@@ -13,7 +13,7 @@
 
 use prost::encoding::{decode_varint, encode_varint};
 use urd_base::ids::{LeaseId, Revision};
-use urd_engine::{ChangeId, Checked, EngineReader, HistoryChange, IndexEntry};
+use urd_engine::{ChangeId, Checked, EngineReader, HistoryChange, IndexEntry, RecordPlace};
 
 use super::value::{StoredValue, UnreadValue, ValueForm};
 
@@ -56,7 +56,7 @@ impl<'a> LiveKeyValue<'a> {
         }
         let make_value = |form, mut after_metadata: &[u8]| {
             let len = decode_varint(&mut after_metadata).expect(CHECKED_WHEN_STORED) as usize;
-            UnreadValue { form, len, reader, id: entry.id }
+            UnreadValue { form, len, reader, id: entry.id, place: RecordPlace::default() }
         };
         let record =
             VersionRecord::read(entry.id, entry.payload, make_value).expect(CHECKED_WHEN_STORED);
@@ -101,7 +101,7 @@ impl DetachedKeyValue {
     /// `reader` must still have this version.
     pub(super) fn attach<'a>(&'a self, reader: &'a EngineReader) -> LiveKeyValue<'a> {
         let VersionRecord { create_revision, version, lease, value: (form, len) } = self.record;
-        let value = UnreadValue { form, len, reader, id: self.id };
+        let value = UnreadValue { form, len, reader, id: self.id, place: RecordPlace::default() };
         let record = VersionRecord { create_revision, version, lease, value };
         LiveKeyValue { key: &self.key, id: self.id, record }
     }

@@ -204,7 +204,7 @@ impl Sorted {
                 let following = self.reversed.iter().rev().take(PREFETCHED_KEYS - 1);
                 self.prefetched_count = following.len();
                 let keys = std::iter::once(&next).chain(following);
-                reader.prefetch_changes(keys.map(|it| it.key.attach(reader).id))?;
+                reader.prefetch_changes(keys.map(|it| it.key.attach(reader).id), drop)?;
             }
             self.encoded_bytes -= next.encoded_bytes;
             self.key_bytes -= KEY_OVERHEAD_BYTES + next.key.key_bytes();

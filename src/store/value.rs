@@ -7,7 +7,7 @@
 use std::cell::Cell;
 
 use bytes::{Bytes, BytesMut};
-use urd_engine::{ChangeId, Checked, EngineReader};
+use urd_engine::{ChangeId, Checked, EngineReader, RecordPlace};
 
 use super::compression::Compressed;
 pub(super) use super::compression::ValueForm;
@@ -36,6 +36,7 @@ pub(super) struct UnreadValue<'a> {
     pub(super) len: usize,
     pub(super) reader: &'a EngineReader,
     pub(super) id: ChangeId,
+    pub(super) place: RecordPlace<'a>,
 }
 
 impl<'a> UnreadValue<'a> {
@@ -44,7 +45,7 @@ impl<'a> UnreadValue<'a> {
         if self.len == 0 {
             return Ok(StoredValue::stored(self.form, &[]));
         }
-        let change = self.reader.change(self.id)?;
+        let change = self.reader.change_at(self.id, self.place)?;
         let change = change.expect("invariant: the history has what the index names");
         Ok(StoredValue::stored(self.form, change.value))
     }

@@ -193,6 +193,7 @@ impl Walk {
             Direction::Descending => (reader.keys_before(to, self.until)?, Some(from)),
         };
         let mut batch = Vec::<(&[u8], Option<IndexEntry<'_>>)>::new();
+        let mut places = Vec::new();
         // Keys are read in batches, so that their values can be prefetched together. Batches begin
         // small, since `visit` may stop after a few keys.
         let mut batch_len = 2;
@@ -211,8 +212,9 @@ impl Walk {
             if self.prefetches_values {
                 let live =
                     batch.iter().filter_map(|(_, entry)| entry.filter(|entry| entry.is_live));
-                reader.prefetch_changes(live.map(|entry| entry.id))?;
+                reader.prefetch_changes(live.map(|entry| entry.id), |place| places.push(place))?;
             }
+            let mut places = places.drain(..);
             for &(key, entry) in &batch {
                 // Pause once the budget is spent, but not before the first key, so that each call
                 // makes progress.
@@ -226,7 +228,10 @@ impl Walk {
                 }
                 last_visited = Some(next);
                 let flow = match entry.and_then(|entry| LiveKeyValue::of_entry(reader, entry)) {
-                    Some(live) => visit(live)?,
+                    Some(mut live) => {
+                        live.record.value.place = places.next().unwrap_or_default();
+                        visit(live)?
+                    }
                     // The key is deleted, or does not exist yet, as of the change `until`.
                     None => ControlFlow::Continue(0),
                 };

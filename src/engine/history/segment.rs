@@ -318,10 +318,15 @@ impl<'a> Records<'a> {
         Ok(())
     }
 
+    #[inline]
+    pub(crate) fn unverified_bytes(&self, range: Range<usize>) -> &'a [u8] {
+        self.data.get(range).unwrap_or_default()
+    }
+
     /// Prefetches the beginning of a record into the CPU's cache.
     #[inline]
     pub(crate) fn prefetch_record(&self, range: Range<usize>) {
-        prefetch_lines(self.data.get(range).unwrap_or_default(), RECORD_LINES);
+        prefetch_lines(self.unverified_bytes(range), RECORD_LINES);
     }
 
     /// Prefetches the slot where `id` probably is into the CPU's cache.
