@@ -58,6 +58,12 @@ impl Encryption {
         })
     }
 
+    /// Offers only this application protocol in the handshake.
+    pub fn with_protocol(mut self, alpn_protocol: &[u8]) -> Encryption {
+        Arc::make_mut(&mut self.config).alpn_protocols = vec![alpn_protocol.to_vec()];
+        self
+    }
+
     pub fn without_resumption(mut self) -> Encryption {
         Arc::make_mut(&mut self.config).resumption = Resumption::disabled();
         self

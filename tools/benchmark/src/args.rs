@@ -1,47 +1,62 @@
-//! The flags that several workloads share, and those of `put` and `range`.
+//! The flags that several workloads share.
 
 use std::path::PathBuf;
 use std::time::Duration;
 
-use bytes::Bytes;
 use clap::{Args, ValueEnum};
-use urd_client::tls;
 use urd_tools::flags::duration;
-use urd_tools::login::{ClientCredentials, Secret, ask_password};
-use urd_tools::tls::ClientTls;
 
-use crate::generate::{check_key_size, numbered_key, random_letters};
+use crate::access::{Access, AgainstArgs};
+use crate::stages::Stages;
 use crate::threshold::Threshold;
 
+const LOAD: &str = "Any workload";
+const VERDICT: &str = "Rounds and verdict";
+const OUTPUT: &str = "Output";
+
 #[derive(Debug, Args)]
+#[command(next_help_heading = LOAD)]
 pub(crate) struct CommonArgs {
-    /// Servers, separated by commas. Connections are distributed over them
-    #[arg(long, global = true, value_delimiter = ',', default_value = "127.0.0.1:2379")]
-    pub(crate) endpoints: Vec<String>,
-    #[command(flatten)]
-    pub(crate) page: PageArgs,
-    #[command(flatten)]
-    pub(crate) rounds: RoundArgs,
-    /// Total number of connections
-    #[arg(long, global = true, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..))]
+    /// Total number of connections, rounded up so that each endpoint gets as many
+    #[arg(long, global = true, default_value_t = 1, default_value_if("capacity", "true", "10"), value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) conns: u32,
     /// Total number of clients, distributed over the connections. Each has one request in flight
-    #[arg(long, global = true, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..))]
+    #[arg(long, global = true, default_value_t = 1, default_value_if("capacity", "true", "1000"), value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) clients: u32,
-    /// Print full floating point precision
+    /// Threads that generate load; one suffices for several hundred thousand requests per second
+    #[arg(long, global = true, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=256))]
+    pub(crate) threads: u32,
+    /// Start no requests after this time, even if --total is not reached; 0 is no limit
+    #[arg(long, global = true, default_value = "0", value_parser = duration)]
+    pub(crate) duration: Duration,
+    /// Durations with their rates, in place of --rate and --duration. 10s:500,1m:500..5000 holds a
+    /// rate and then raises it
     #[arg(long, global = true)]
-    pub(crate) precise: bool,
-    /// Print the latencies and the throughput of every second, as comma-separated values
+    pub(crate) stages: Option<Stages>,
+    /// Use only keys under this prefix. Without a value, it makes `range` and `watch` cover all keys
+    /// that begin with their key
+    #[arg(long = "prefix", global = true, value_name = "PREFIX", num_args = 0..=1, default_missing_value = "true")]
+    prefixes: Vec<String>,
+    /// Delete the workload's keys and revoke its leases at the end
     #[arg(long, global = true)]
-    pub(crate) sample: bool,
-    /// Connect only to the leader. It is looked up in the member list, so --endpoints may name any
-    /// member
+    pub(crate) clean_up: bool,
+    /// Read flags from a TOML file, with lines such as `clients = 50`. The command line overrides it
+    #[arg(long, global = true)]
+    file: Vec<PathBuf>,
+    /// Seed for random keys and values
+    #[arg(long, global = true, default_value_t = 1)]
+    pub(crate) seed: u64,
+    /// Send requests only to the leader, and follow it if it changes. It is looked up in the member
+    /// list, so --endpoints may name any member
     #[arg(long, global = true)]
     pub(crate) target_leader: bool,
+    /// With any interval but 0, each round uses the voters in the member list instead of --endpoints
+    #[arg(long, global = true, default_value = "0", value_parser = duration)]
+    pub(crate) auto_sync_interval: Duration,
     /// Continue when members fail. After a transient error, such as a lost connection, a request is
     /// sent again on a new connection to the next endpoint. With --target-leader, it goes to the
     /// new leader instead. These errors are counted separately. Endpoints may also be down at the
-    /// start. Only for put, range and kubernetes
+    /// start. Only for put, range, load and kubernetes
     #[arg(long, global = true)]
     pub(crate) survive_failover: bool,
     /// Timeout for connecting or reconnecting to an endpoint; 0 means 5s
@@ -51,49 +66,112 @@ pub(crate) struct CommonArgs {
     /// or if requests only fail for this long; 0 is no limit
     #[arg(long, global = true, default_value = "60s", value_parser = duration)]
     pub(crate) request_timeout: Duration,
-    /// Exit with 3 if this holds, such as 'p99>5ms', 'throughput<1000', 'errors>0.1%' or
-    /// 'too-noisy'. May be repeated
+    #[command(flatten)]
+    pub(crate) rounds: RoundArgs,
+    #[command(flatten)]
+    pub(crate) output: OutputArgs,
+    #[command(flatten)]
+    pub(crate) access: Access,
+    #[command(flatten)]
+    pub(crate) against: AgainstArgs,
+}
+
+impl CommonArgs {
+    pub(crate) fn dial_timeout(&self) -> Duration {
+        const DIAL_TIMEOUT_DEFAULT: Duration = Duration::from_secs(5);
+        if self.dial_timeout.is_zero() { DIAL_TIMEOUT_DEFAULT } else { self.dial_timeout }
+    }
+
+    /// The value of `--prefix`. In etcd's tool that flag is a switch, so two values are taken.
+    pub(crate) fn prefix(&self) -> Option<&str> {
+        let mut values = self.prefixes.iter().map(String::as_str);
+        values.rfind(|value| !["", "true", "false"].contains(value))
+    }
+
+    /// Whether `--prefix` was given without a value.
+    pub(crate) fn has_prefix_switch(&self) -> bool {
+        self.prefixes.iter().any(|value| value.is_empty() || value == "true")
+    }
+
+    pub(crate) fn compares(&self) -> bool {
+        self.rounds.baseline.is_some() || !self.against.against.is_empty()
+    }
+
+    pub(crate) fn round_count(&self) -> u32 {
+        self.rounds.rounds.unwrap_or(if self.compares() { 20 } else { 1 })
+    }
+}
+
+#[derive(Clone, Debug, Args)]
+#[command(next_help_heading = VERDICT)]
+pub(crate) struct RoundArgs {
+    /// Exit with 3 if this holds, such as 'p99>5ms', 'get.p50>1ms', 'throughput<1000', 'errors>0.1%',
+    /// 'misses>1%' or 'too-noisy'. May be repeated
     #[arg(long, global = true, value_name = "CONDITION")]
     pub(crate) fail_if: Vec<Threshold>,
-    /// Output format. `etcd` is the summary of etcd's tool, with percentiles in seconds
-    #[arg(long, global = true, default_value = "text")]
-    pub(crate) output: ReportFormat,
-    /// Threads that generate load; one suffices for several hundred thousand requests per second
-    #[arg(long, global = true, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=256))]
-    pub(crate) threads: u32,
-    /// Accepted but ignored; a value other than 0 prints a warning
-    #[arg(long, global = true, hide = true, default_value = "0", value_parser = duration)]
-    pub(crate) spin: Duration,
-    /// Seed for random keys and values
-    #[arg(long, global = true, default_value_t = 1)]
-    pub(crate) seed: u64,
-    /// Start no requests after this time, even if --total is not reached; 0 is no limit
+    /// Run the workload for this time first, without measuring it
     #[arg(long, global = true, default_value = "0", value_parser = duration)]
-    pub(crate) duration: Duration,
+    pub(crate) warm_up: Duration,
+    /// Run the workload this many times. --total and --duration apply to each round [default: 1,
+    /// or 20 in a comparison, which adds up to 40 if it sees stalls]
+    #[arg(long, global = true, value_parser = clap::value_parser!(u32).range(1..=1000))]
+    pub(crate) rounds: Option<u32>,
+    /// Compare with the --output=json of an earlier run, and exit with 3 if this one is worse
+    #[arg(long, global = true, value_name = "FILE")]
+    pub(crate) baseline: Option<PathBuf>,
+    /// The difference that a comparison accepts in throughput and p50. It accepts twice as much in
+    /// other latencies [default: 10%]
+    #[arg(long, global = true, value_name = "PERCENT", value_parser = percentage)]
+    pub(crate) tolerance: Option<f64>,
     /// Run the workload at each of these rates, such as 1000,2000,5000, and report latency against
     /// throughput. Each run lasts 5s unless --duration or --total is set. The sweep ends at the
     /// first rate that is missed by more than a tenth
     #[arg(long, global = true, value_name = "RATES", value_delimiter = ',', value_parser = clap::value_parser!(u64).range(1..))]
     pub(crate) sweep: Vec<u64>,
+    /// Find the highest rate at which the --fail-if limits hold. The search begins at --rate or 1000,
+    /// and its defaults are --duration=5s, --clients=1000 and --conns=10
+    #[arg(long, global = true)]
+    pub(crate) capacity: bool,
+}
 
-    /// `NAME[:PASSWORD]` to authenticate with. Prompts for the password if it is omitted
-    #[arg(long, global = true, value_name = "NAME")]
-    user: Option<Secret>,
-    /// Password for --user. If this is set, --user is taken as the name only
+impl RoundArgs {
+    pub(crate) fn tolerance(&self) -> f64 {
+        self.tolerance.unwrap_or(0.1)
+    }
+}
+
+/// Returns a fraction. The sign is required, because 0.1 could mean 10% or 0.1%.
+fn percentage(text: &str) -> Result<f64, &'static str> {
+    let percent = text.strip_suffix('%').and_then(|number| number.trim().parse::<f64>().ok());
+    let percent = percent.filter(|percent| percent.is_finite() && *percent > 0.0);
+    percent.map(|percent| percent / 100.0).ok_or("write a percentage above zero, such as 5%")
+}
+
+#[derive(Clone, Debug, Args)]
+#[command(next_help_heading = OUTPUT)]
+pub(crate) struct OutputArgs {
+    /// Output format. `etcd` has the summaries of etcd's tool, with percentiles in seconds
+    #[arg(long = "output", global = true, default_value = "text")]
+    pub(crate) format: ReportFormat,
+    /// Print full floating point precision
     #[arg(long, global = true)]
-    password: Option<Secret>,
-    /// TLS client certificate to present to the endpoints, in PEM format
-    #[arg(long, global = true, value_name = "FILE")]
-    cert: Option<PathBuf>,
-    /// Private key for --cert, in PEM format
-    #[arg(long, global = true, value_name = "FILE")]
-    key: Option<PathBuf>,
-    /// Trusted CA certificates in PEM format. Defaults to the system's CAs
-    #[arg(long, global = true, value_name = "FILE")]
-    cacert: Option<PathBuf>,
-    /// Accept any server certificate
+    pub(crate) precise: bool,
+    /// Print the latencies and the throughput of every second, as comma-separated values
     #[arg(long, global = true)]
-    insecure_skip_tls_verify: bool,
+    pub(crate) sample: bool,
+    /// Also write the result as an HTML page with plots over time and by percentile, and with the
+    /// servers' CPU and memory. It opens without a network
+    #[arg(long, global = true, value_name = "FILE")]
+    pub(crate) report: Option<PathBuf>,
+    /// Compare this run with an earlier --report
+    #[arg(long, global = true, value_name = "FILE")]
+    pub(crate) report_compare: Option<PathBuf>,
+    /// Also write the latencies of each second as an HdrHistogram log
+    #[arg(long, global = true, value_name = "FILE")]
+    pub(crate) histogram_log: Option<PathBuf>,
+    /// Also write percentiles for Kubernetes' perfdash, into $ARTIFACTS or ./_artifacts
+    #[arg(long, global = true)]
+    pub(crate) report_perfdash: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -101,96 +179,6 @@ pub(crate) enum ReportFormat {
     Text,
     Json,
     Etcd,
-}
-
-#[derive(Clone, Debug, Args)]
-pub(crate) struct PutArgs {
-    #[command(flatten)]
-    pub(crate) amount: Amount,
-    #[command(flatten)]
-    pub(crate) pairs: Pairs,
-    /// Use the keys in order instead of random ones
-    #[arg(long)]
-    pub(crate) sequential_keys: bool,
-    /// Attach the keys to this lease, in hexadecimal as etcdctl prints it
-    #[arg(long, value_name = "ID", value_parser = |text: &str| i64::from_str_radix(text, 16))]
-    pub(crate) lease: Option<i64>,
-    /// Interval between compactions (e.g. 30s, 5m); 0 for none
-    #[arg(long, default_value = "0", value_parser = duration)]
-    pub(crate) compact_interval: Duration,
-    /// Number of revisions that a compaction keeps
-    #[arg(long, default_value_t = 1000, value_parser = clap::value_parser!(i64).range(0..))]
-    pub(crate) compact_index_delta: i64,
-    /// After the run, print the server's hash over all keys, and how long hashing took
-    #[arg(long)]
-    pub(crate) check_hashkv: bool,
-}
-
-// Flags for the keys and values of puts. No doc comment: clap would make it the help text of every
-// command.
-#[derive(Clone, Debug, Args)]
-pub(crate) struct Pairs {
-    /// Key size in bytes
-    #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u32).range(1..))]
-    pub(crate) key_size: u32,
-    /// Value size in bytes
-    #[arg(long, default_value_t = 8)]
-    pub(crate) val_size: u32,
-    /// Number of different keys
-    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..=i64::MAX as u64))]
-    pub(crate) key_space_size: u64,
-}
-
-impl Pairs {
-    pub(crate) fn check_key_size(&self) -> Result<(), String> {
-        check_key_size(self.key_size, self.key_space_size)
-    }
-
-    /// The key of request `number`.
-    pub(crate) fn key(&self, number: u64) -> Bytes {
-        numbered_key(number % self.key_space_size, self.key_size)
-    }
-
-    pub(crate) fn value(&self, seed: u64) -> Bytes {
-        random_letters(seed, self.val_size)
-    }
-}
-
-#[derive(Clone, Debug, Args)]
-pub(crate) struct RangeArgs {
-    /// The key, or the first key of a range
-    #[arg(id = "range-key", value_name = "KEY", required_unless_present = "key_space_size")]
-    pub(crate) key: Option<String>,
-    /// End of the range, exclusive
-    #[arg(value_name = "END")]
-    pub(crate) end: Option<String>,
-    /// Get random keys from those that `put` and `txn-put` create with the same --key-space-size
-    /// and --key-size
-    #[arg(long, conflicts_with_all = ["range-key", "paginate", "stream"], value_parser = clap::value_parser!(u64).range(1..=i64::MAX as u64))]
-    pub(crate) key_space_size: Option<u64>,
-    /// Size of random keys in bytes, with --key-space-size
-    #[arg(long, default_value_t = 8, conflicts_with = "range-key", value_parser = clap::value_parser!(u32).range(1..))]
-    pub(crate) key_size: u32,
-    #[command(flatten)]
-    pub(crate) amount: Amount,
-    /// Maximum number of keys in a response (with --paginate, in a page); 0 is no limit
-    #[arg(long, default_value_t = 0, value_parser = clap::value_parser!(i64).range(0..))]
-    pub(crate) limit: i64,
-    /// Read all pages of --limit keys at the first page's revision. They count as one request
-    #[arg(long, requires = "limit", conflicts_with = "stream")]
-    pub(crate) paginate: bool,
-    /// Use RangeStream, which requires etcd 3.7 or later
-    #[arg(long)]
-    pub(crate) stream: bool,
-    /// Linearizable (l) or serializable (s)
-    #[arg(long, default_value = "l")]
-    pub(crate) consistency: Consistency,
-    /// Request only the number of keys
-    #[arg(long)]
-    pub(crate) count_only: bool,
-    /// Request keys without values
-    #[arg(long)]
-    pub(crate) keys_only: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -232,89 +220,4 @@ pub(crate) struct LoadLimits {
     /// The number of requests if the command line limits neither their number nor the duration.
     /// `None`: no limit.
     pub(crate) total_default: Option<u64>,
-}
-
-impl CommonArgs {
-    /// Loads the certificates that the TLS flags name. `alpn_protocol` is the HTTP version to offer
-    /// in the handshake.
-    pub(crate) fn tls(&self, alpn_protocol: &'static [u8]) -> Result<ClientTls, String> {
-        let settings = tls::Settings {
-            trusted_ca_file: self.cacert.clone(),
-            client_cert_file: self.cert.clone(),
-            client_key_file: self.key.clone(),
-            skip_server_verification: self.insecure_skip_tls_verify,
-            ..tls::Settings::default()
-        };
-        ClientTls::load(&settings, alpn_protocol).map_err(|error| error.to_string())
-    }
-
-    /// The credentials of `--user` and `--password`. Prompts for the password if only a name is
-    /// given.
-    pub(crate) fn credentials(&self) -> Result<ClientCredentials, String> {
-        let or_empty = |secret: &Option<Secret>| secret.clone().unwrap_or_default();
-        let credentials =
-            ClientCredentials::of_user(&or_empty(&self.user), &or_empty(&self.password), || {
-                ask_password("Password: ")
-            });
-        // `if_complete` turns an empty name or password into no credentials, so that the benchmark
-        // does not log in.
-        Ok(credentials.map_err(|error| format!("--user: {error}"))?.if_complete())
-    }
-
-    pub(crate) fn dial_timeout(&self) -> Duration {
-        const DIAL_TIMEOUT_DEFAULT: Duration = Duration::from_secs(5);
-        if self.dial_timeout.is_zero() { DIAL_TIMEOUT_DEFAULT } else { self.dial_timeout }
-    }
-}
-
-#[derive(Clone, Debug, Args)]
-pub(crate) struct PageArgs {
-    /// Also write the result as an HTML page with plots over time and by percentile, and with the
-    /// servers' CPU and memory. It opens without a network
-    #[arg(long, global = true, value_name = "FILE")]
-    pub(crate) report: Option<PathBuf>,
-    /// Compare this run with an earlier --report
-    #[arg(long, global = true, value_name = "FILE")]
-    pub(crate) report_compare: Option<PathBuf>,
-    /// Also write the latencies as an HdrHistogram log, with one interval for each round
-    #[arg(long, global = true, value_name = "FILE")]
-    pub(crate) histogram_log: Option<PathBuf>,
-}
-
-#[derive(Clone, Debug, Args)]
-pub(crate) struct RoundArgs {
-    /// Run the workload for this time first, without measuring it
-    #[arg(long, global = true, default_value = "0", value_parser = duration)]
-    pub(crate) warm_up: Duration,
-    /// Run the workload this many times. --total and --duration apply to each round [default: 1,
-    /// or 20 in a comparison]
-    #[arg(long, global = true, value_parser = clap::value_parser!(u32).range(1..=1000))]
-    pub(crate) rounds: Option<u32>,
-    /// Compare with the --output=json of an earlier run, and exit with 3 if this one is worse
-    #[arg(long, global = true, value_name = "FILE")]
-    pub(crate) baseline: Option<PathBuf>,
-    /// Alternate the rounds with this other cluster, and exit with 3 if --endpoints is worse
-    #[arg(long, global = true, value_name = "ENDPOINTS", value_delimiter = ',')]
-    pub(crate) against: Vec<String>,
-    /// The difference that a comparison accepts in throughput and p50. It accepts twice as much in
-    /// other latencies [default: 10%]
-    #[arg(long, global = true, value_name = "PERCENT", value_parser = percentage)]
-    pub(crate) tolerance: Option<f64>,
-}
-
-impl RoundArgs {
-    pub(crate) fn compares(&self) -> bool {
-        self.baseline.is_some() || !self.against.is_empty()
-    }
-
-    pub(crate) fn count(&self) -> u32 {
-        self.rounds.unwrap_or(if self.compares() { 20 } else { 1 })
-    }
-}
-
-/// Returns a fraction. The sign is required, because 0.1 could mean 10% or 0.1%.
-fn percentage(text: &str) -> Result<f64, &'static str> {
-    let percent = text.strip_suffix('%').and_then(|number| number.trim().parse::<f64>().ok());
-    let percent = percent.filter(|percent| percent.is_finite() && *percent > 0.0);
-    percent.map(|percent| percent / 100.0).ok_or("write a percentage above zero, such as 5%")
 }

@@ -5,15 +5,19 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::args::{CommonArgs, LoadLimits, PutArgs, RangeArgs};
-use crate::scenarios::{
-    Scenario, connect, discovery, documents, fairness, gateway, kubernetes, lease_keepalive, lock,
-    queue, range, stm, txn_mixed, txn_put, unary, watch, watch_get, watch_latency, watch_many,
-    watch_resume,
-};
 use clap::{Parser, Subcommand};
-use urd_tools::grpc::endpoint::Endpoint;
-use urd_tools::tls::HTTP_2;
+
+use crate::args::{CommonArgs, LoadLimits};
+use crate::scenarios::load::flags::LoadArgs;
+use crate::scenarios::load::presets::{
+    DocumentsArgs, PutArgs, RangeArgs, TxnMixedArgs, TxnPutArgs,
+};
+use crate::scenarios::load::{Description, Load};
+use crate::scenarios::{
+    Scenario, connect, discovery, fairness, gateway, kubernetes, lease_keepalive, lock, queue,
+    range, stm, watch, watch_get, watch_latency, watch_many, watch_resume,
+};
+use crate::schedule::Pace;
 
 /// Measures an etcd-compatible server.
 ///
@@ -27,9 +31,6 @@ pub(crate) struct Cli {
     pub(crate) common: CommonArgs,
     #[command(subcommand)]
     pub(crate) workload: WorkloadArgs,
-    /// The rate of the current run of a sweep.
-    #[arg(skip)]
-    pub(crate) swept_rate: Option<u64>,
     /// See [`crate::settings`].
     #[arg(skip)]
     pub(crate) settings: BTreeMap<String, String>,
@@ -37,6 +38,11 @@ pub(crate) struct Cli {
 
 #[derive(Clone, Debug, Subcommand)]
 pub(crate) enum WorkloadArgs {
+    /// Benchmark your own mix of operations, keys and values, or a workload of YCSB
+    ///
+    /// A cas reads a key and replaces it unless it has changed, which counts as a conflict. An insert
+    /// adds a key after all others. Without deletes, every linearizable read must find its keys.
+    Load(LoadArgs),
     /// Benchmark put
     Put(PutArgs),
     /// Benchmark range: single requests, all pages of a range, or a stream
@@ -58,9 +64,9 @@ pub(crate) enum WorkloadArgs {
     /// Benchmark lease keepalives, over one stream per client
     LeaseKeepalive(lease_keepalive::LeaseKeepaliveArgs),
     /// Benchmark transactions of puts
-    TxnPut(txn_put::TxnPutArgs),
+    TxnPut(TxnPutArgs),
     /// Benchmark a mix of transactions with one range or one put each
-    TxnMixed(txn_mixed::TxnMixedArgs),
+    TxnMixed(TxnMixedArgs),
     /// Benchmark software transactional memory: reads, then a transaction that checks them
     ///
     /// An attempt whose check fails is retried. The latency includes all attempts.
@@ -80,7 +86,7 @@ pub(crate) enum WorkloadArgs {
     ///
     /// Objects are created, updated and deleted by transactions that compare one mod revision, and
     /// read the object if that revision differs. A list reads all its pages at the revision of its
-    /// first page. Watchers with previous values and progress notifications watch --prefix. They
+    /// first page. Watchers with previous values and progress notifications watch the objects. They
     /// must get every event once, in order. Event objects share one-hour leases.
     Kubernetes(kubernetes::KubernetesArgs),
     /// Benchmark watchers that resume from an old revision, as after a restart
@@ -110,12 +116,13 @@ pub(crate) enum WorkloadArgs {
     /// Benchmark puts, gets and lists of JSON documents
     ///
     /// Every document that is read must be intact, and no older than its last acknowledged put.
-    Documents(documents::DocumentsArgs),
+    Documents(DocumentsArgs),
 }
 
 impl WorkloadArgs {
     pub(crate) fn name(&self) -> &'static str {
         match self {
+            WorkloadArgs::Load(_) => "load",
             WorkloadArgs::Put(_) => "put",
             WorkloadArgs::Range(_) => "range",
             WorkloadArgs::Watch(_) => "watch",
@@ -148,8 +155,30 @@ impl WorkloadArgs {
         }
     }
 
+    pub(crate) fn writes_keys(&self) -> bool {
+        match self {
+            WorkloadArgs::Range(_) | WorkloadArgs::LeaseKeepalive(_) | WorkloadArgs::Connect(_) => {
+                false
+            }
+            WorkloadArgs::Gateway(gateway) => gateway.writes_keys(),
+            _ => true,
+        }
+    }
+
+    /// The flag that makes the workload compact, if it is set.
+    pub(crate) fn compaction_flag(&self) -> Option<&'static str> {
+        let (flag, interval) = match self {
+            WorkloadArgs::Load(load) => ("--compact-interval", load.compaction.compact_interval),
+            WorkloadArgs::Put(put) => ("--compact-interval", put.compaction.compact_interval),
+            WorkloadArgs::Kubernetes(it) => ("--compaction-interval", it.compaction_interval),
+            _ => return None,
+        };
+        (!interval.is_zero()).then_some(flag)
+    }
+
     pub(crate) fn limits(&self) -> LoadLimits {
         match self {
+            WorkloadArgs::Load(load) => load.amount.limits(),
             WorkloadArgs::Put(put) => put.amount.limits(),
             WorkloadArgs::Range(range) => range.amount.limits(),
             WorkloadArgs::Watch(watch) => watch.limits(),
@@ -174,124 +203,192 @@ impl WorkloadArgs {
 }
 
 impl Cli {
-    pub(crate) fn rate(&self) -> u64 {
-        self.swept_rate.unwrap_or(self.workload.limits().rate)
-    }
-
-    /// The number of requests, or `None` if only the duration is limited.
-    pub(crate) fn total_requests(&self) -> Option<u64> {
-        let limits = self.workload.limits();
-        if self.common.duration.is_zero() {
-            limits.total.or(limits.total_default)
-        } else {
-            limits.total
+    pub(crate) fn pace(&self) -> Pace {
+        let LoadLimits { rate, total, total_default } = self.workload.limits();
+        let duration = self.common.duration;
+        match self.common.stages.clone() {
+            Some(it) => Pace {
+                rate: it.average_rate(),
+                duration: it.duration(),
+                stages: Some(it),
+                ..Pace::default()
+            },
+            None if duration.is_zero() => {
+                Pace { rate, total: total.or(total_default), ..Pace::default() }
+            }
+            None => Pace { rate, total, duration, ..Pace::default() },
         }
     }
 
-    /// Returns the endpoints, or an error for an unsupported combination of flags.
-    pub(crate) fn checked_endpoints(&self) -> Result<Vec<Endpoint>, String> {
-        let common = &self.common;
-        let supports_failover =
-            self.workload.is_unary() || matches!(self.workload, WorkloadArgs::Kubernetes(_));
+    /// The prefix of all keys that the workload writes or deletes. It has a name of the tool's even
+    /// within `--prefix`, under which users may have keys too. It is empty only for the binary keys of
+    /// etcd's tool, which scripts expect as they are, and which are no text if they have two bytes.
+    pub(crate) fn own_prefix(&self) -> &'static str {
+        let (within, workload) = (self.common.prefix(), &self.workload);
+        let key_size = match workload {
+            WorkloadArgs::Put(put) => Some(put.pairs.key_size),
+            WorkloadArgs::Range(range) => Some(range.key_size),
+            WorkloadArgs::TxnPut(txn) => Some(txn.pairs.key_size),
+            WorkloadArgs::TxnMixed(txn) => Some(txn.pairs.key_size),
+            _ => None,
+        };
+        let deletes = self.common.clean_up && workload.writes_keys();
+        let name = match (workload, key_size) {
+            (WorkloadArgs::Kubernetes(_), _) if within.is_none() => return "/registry/benchmark/",
+            (_, Some(2..)) if within.is_none() && !deletes => return "",
+            (_, Some(_)) => "keys",
+            _ => workload.name(),
+        };
+        // Scenarios pass it to many tasks, and a process makes at most a few thousand.
+        format!("{}benchmark-{name}/", within.unwrap_or_default()).leak()
+    }
+
+    /// Refuses unsupported combinations of flags.
+    pub(crate) fn check(&self) -> Result<(), String> {
+        let (common, workload) = (&self.common, &self.workload);
+        let supports_failover = match workload {
+            WorkloadArgs::Load(load) => load.watchers == 0,
+            _ => workload.is_unary() || matches!(workload, WorkloadArgs::Kubernetes(_)),
+        };
         if common.survive_failover && !supports_failover {
-            let reason = "only for put, for range in one request, and for kubernetes";
+            let reason =
+                "only for put, range in one request, load without watchers, and kubernetes";
             return Err(format!("--survive-failover: {reason}"));
         }
-        self.endpoints_of("--endpoints", &common.endpoints)
-    }
-
-    /// Parses the values of `flag`.
-    pub(crate) fn endpoints_of(
-        &self,
-        flag: &str,
-        texts: &[String],
-    ) -> Result<Vec<Endpoint>, String> {
-        let tls = self.common.tls(HTTP_2)?;
-        let endpoint =
-            |text: &String| Endpoint::new(text, &tls).map_err(|error| format!("{flag}: {error}"));
-        texts.iter().map(endpoint).collect()
+        let LoadLimits { rate, total, .. } = workload.limits();
+        if common.stages.is_some() && (rate > 0 || total.is_some() || !common.duration.is_zero()) {
+            return Err(
+                "--stages replaces --duration and the workload's total and rate, which must be 0"
+                    .into(),
+            );
+        }
+        if common.has_prefix_switch()
+            && !matches!(workload, WorkloadArgs::Range(_) | WorkloadArgs::Watch(_))
+        {
+            return Err(format!("--prefix needs a value with {}", workload.name()));
+        }
+        let kinds = new_scenario(self)?.kinds();
+        common.rounds.fail_if.iter().try_for_each(|threshold| threshold.check_kind(&kinds))
     }
 }
 
 /// Creates the scenario of the command line. Fails for an invalid combination of flags.
 pub(crate) fn new_scenario(cli: &Cli) -> Result<Arc<dyn Scenario>, String> {
-    let seed = cli.common.seed;
+    let (common, prefix, seed) = (&cli.common, cli.own_prefix(), cli.common.seed);
+    let load = |description: Description| Arc::new(Load::new(description));
     Ok(match &cli.workload {
-        WorkloadArgs::Put(args) => Arc::new(unary::Unary::put(args, seed)?),
+        WorkloadArgs::Load(args) => load(args.describe(prefix, seed)?),
+        WorkloadArgs::Put(args) => load(args.describe(prefix, seed)?),
         WorkloadArgs::Range(args) if cli.workload.is_unary() => {
-            Arc::new(unary::Unary::range(args, seed)?)
+            load(args.describe(prefix, common)?)
         }
-        WorkloadArgs::Range(args) => Arc::new(range::Range::new(args)),
-        WorkloadArgs::Watch(args) => Arc::new(watch::Watch::new(args, seed)?),
-        WorkloadArgs::WatchLatency(args) => Arc::new(watch_latency::WatchLatency::new(args, seed)?),
-        WorkloadArgs::WatchGet(args) => Arc::new(watch_get::WatchGet::new(args)),
+        WorkloadArgs::TxnPut(args) => load(args.describe(prefix, seed)?),
+        WorkloadArgs::TxnMixed(args) => load(args.describe(prefix, common)?),
+        WorkloadArgs::Documents(args) => load(args.describe(prefix, seed)?),
+        WorkloadArgs::Range(args) => {
+            Arc::new(range::Range { request: args.request(common)?, stream: args.stream })
+        }
+        WorkloadArgs::Watch(args) => Arc::new(watch::Watch::new(args, prefix, common)?),
+        WorkloadArgs::WatchLatency(args) => {
+            Arc::new(watch_latency::WatchLatency::new(args, prefix, seed)?)
+        }
+        WorkloadArgs::WatchGet(args) => Arc::new(watch_get::WatchGet::new(args, prefix, common)),
         WorkloadArgs::LeaseKeepalive(args) => {
-            Arc::new(lease_keepalive::LeaseKeepalive::new(args, &cli.common)?)
+            Arc::new(lease_keepalive::LeaseKeepalive::new(args, common)?)
         }
-        WorkloadArgs::TxnPut(args) => Arc::new(txn_put::TxnPut::new(args, seed)?),
-        WorkloadArgs::TxnMixed(args) => Arc::new(txn_mixed::TxnMixed::new(args, seed)?),
-        WorkloadArgs::Stm(args) => Arc::new(stm::Stm::new(args, seed)?),
+        WorkloadArgs::Stm(args) => Arc::new(stm::Stm::new(args, prefix, seed)?),
         WorkloadArgs::Connect(args) => Arc::new(args.clone()),
-        WorkloadArgs::Fairness(args) => Arc::new(fairness::Fairness::new(args, seed)),
-        WorkloadArgs::Gateway(args) => Arc::new(gateway::Gateway::new(args, &cli.common)),
-        WorkloadArgs::Kubernetes(args) => Arc::new(kubernetes::Kubernetes::new(args, &cli.common)?),
-        WorkloadArgs::WatchResume(args) => Arc::new(watch_resume::WatchResume::new(args, seed)),
-        WorkloadArgs::WatchMany(args) => Arc::new(watch_many::WatchMany::new(args, &cli.common)?),
-        WorkloadArgs::Queue(args) => Arc::new(queue::Queue::new(args)),
-        WorkloadArgs::Lock(args) => Arc::new(lock::Lock::new(args)),
-        WorkloadArgs::Discovery(args) => Arc::new(discovery::Discovery::new(args)),
-        WorkloadArgs::Documents(args) => Arc::new(documents::Documents::new(args, seed)?),
+        WorkloadArgs::Fairness(args) => Arc::new(fairness::Fairness::new(args, prefix, seed)),
+        WorkloadArgs::Gateway(args) => Arc::new(gateway::Gateway::new(args, prefix)),
+        WorkloadArgs::Kubernetes(args) => {
+            Arc::new(kubernetes::Kubernetes::new(args, prefix, common)?)
+        }
+        WorkloadArgs::WatchResume(args) => {
+            Arc::new(watch_resume::WatchResume::new(args, prefix, seed))
+        }
+        WorkloadArgs::WatchMany(args) => {
+            Arc::new(watch_many::WatchMany::new(args, prefix, common)?)
+        }
+        WorkloadArgs::Queue(args) => Arc::new(queue::Queue::new(args, prefix)),
+        WorkloadArgs::Lock(args) => Arc::new(lock::Lock::new(args, prefix)),
+        WorkloadArgs::Discovery(args) => Arc::new(discovery::Discovery::new(args, prefix)),
     })
+}
+
+/// Parses the valid command line `benchmark LINE`.
+#[cfg(test)]
+pub(crate) fn parsed(line: &str) -> Cli {
+    Cli::try_parse_from(format!("benchmark {line}").split_whitespace()).unwrap()
 }
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use clap::CommandFactory;
 
-    fn parse(line: &str) -> Cli {
-        Cli::try_parse_from(line.split_whitespace()).unwrap()
+    use super::*;
+
+    #[test]
+    fn each_workloads_help_begins_with_its_own_flags() {
+        let mut command = Cli::command();
+        command.clone().debug_assert();
+        command.build();
+        for workload in command.get_subcommands_mut().filter(|it| it.get_name() != "help") {
+            let help = workload.render_help().to_string();
+            let (own, _) = help.split_once("Any workload:").unwrap();
+            for flag in workload.get_arguments() {
+                let Some(name) = flag.get_long() else { continue };
+                let is_first = own.lines().any(|line| {
+                    let rest = line
+                        .trim_start()
+                        .trim_start_matches("-h, ")
+                        .strip_prefix(&format!("--{name}"));
+                    line.find("--") < Some(8)
+                        && rest.is_some_and(|it| it.is_empty() || it.starts_with(' '))
+                });
+                assert_eq!(is_first, !flag.is_global_set(), "{name}: {help}");
+            }
+        }
     }
 
     #[test]
-    fn command_is_well_formed() {
-        Cli::command().debug_assert();
-    }
-
-    #[test]
-    fn flags_may_precede_or_follow_the_subcommand() {
-        let cli =
-            parse("benchmark --conns=100 --clients 1000 put --total=5 --endpoints=a:1,http://b:2");
+    fn defaults_equal_those_of_etcds_tool_but_suffice_for_a_capacity() {
+        let cli = parsed("put");
+        assert_eq!((cli.common.conns, cli.common.clients, cli.pace().rate), (1, 1, 0));
         assert_eq!(
-            (cli.common.conns, cli.common.clients, cli.total_requests()),
-            (100, 1000, Some(5))
+            (cli.pace().total, parsed("put --duration=3s").pace().total),
+            (Some(10_000), None)
         );
-        let endpoints = cli.checked_endpoints().unwrap();
-        assert_eq!(endpoints[1].authority, "b:2");
+        assert_eq!(parsed("put --capacity").common.clients, 1000);
     }
 
     #[test]
-    fn defaults_equal_those_of_etcds_tool() {
-        let cli = parse("benchmark put");
-        assert_eq!((cli.common.conns, cli.common.clients, cli.rate()), (1, 1, 0));
-        assert_eq!((cli.total_requests(), cli.common.endpoints.len()), (Some(10_000), 1));
-        let WorkloadArgs::Put(put) = cli.workload else { panic!("not put") };
-        assert_eq!((put.pairs.key_size, put.pairs.val_size, put.pairs.key_space_size), (8, 8, 1));
-        assert_eq!((put.compact_index_delta, put.sequential_keys), (1000, false));
-        assert_eq!(parse("benchmark put --duration=3s").total_requests(), None);
+    fn only_the_binary_keys_of_etcds_tool_have_no_prefix() {
+        for (line, prefix) in [
+            ("put", ""),
+            ("put --key-size=1", "benchmark-keys/"),
+            ("txn-put --clean-up", "benchmark-keys/"),
+            ("range a --clean-up", ""),
+            ("queue --prefix=/app/", "/app/benchmark-queue/"),
+            ("watch --prefix", "benchmark-watch/"),
+            ("kubernetes", "/registry/benchmark/"),
+            ("kubernetes --prefix /registry/", "/registry/benchmark-kubernetes/"),
+        ] {
+            assert_eq!(parsed(line).own_prefix(), prefix, "{line}");
+        }
     }
 
     #[test]
     fn unsupported_flags_are_refused_by_name() {
-        let refusal = |line| parse(line).checked_endpoints().unwrap_err();
-        assert!(refusal("benchmark put --cacert=/no/such").contains("/no/such"));
-        assert!(refusal("benchmark --survive-failover stm").contains("--survive-failover"));
-        assert!(refusal("benchmark range a z --stream --survive-failover").contains("only"));
-        assert!(refusal("benchmark --endpoints=ftp://a:1 put").contains("ftp://"));
-        assert!(refusal("benchmark --key=k range a").contains("must both be present"));
-        assert!(
-            parse("benchmark range a b").checked_endpoints().is_ok(),
-            "a range's key is another"
-        );
+        for (line, complaint) in [
+            ("--survive-failover stm", "--survive-failover"),
+            ("range a z --stream --survive-failover", "only"),
+            ("put --stages=1s:5 --total=3", "--stages"),
+            ("put --prefix", "--prefix"),
+            ("load --fail-if=list.p99>1s", "only get, put"),
+            ("put --key-size=1 --key-space-size=65", "--key-size=1"),
+        ] {
+            let error = parsed(line).check().unwrap_err();
+            assert!(error.contains(complaint), "{line}: {error}");
+        }
     }
 }

@@ -2,9 +2,7 @@
 //!
 //! [`urd_tools::ratio`] has the statistics.
 
-use std::fmt::{self, Display, Formatter};
 use std::path::Path;
-use std::time::Duration;
 
 use urd_base::files::read_text;
 use urd_tools::ratio::{ROUNDS_MIN, Ratio, Verdict};
@@ -16,74 +14,93 @@ use crate::scenarios::watching::KIND_EVENT;
 use crate::settings;
 use crate::threshold::Threshold;
 
-const TOLERANCE_DEFAULT: f64 = 0.1;
-const THROUGHPUT: &str = "throughput";
+pub(crate) const THROUGHPUT: &str = "throughput";
+pub(crate) const HITS: &str = "hits";
 const P50: &str = "p50";
 const P99: &str = "p99";
+const SLOWEST: &str = "slowest";
 /// A kind of request with fewer samples in a round is not judged.
 const KIND_SAMPLES_MIN: u64 = 100;
 
-pub(crate) const HEADING: [&str; 6] =
-    ["metric", "base", "this run", "ratio", "99% interval", "verdict"];
-
 pub(crate) struct Comparison {
     base_name: String,
-    /// The rounds of `--baseline`. Empty with `--against`.
-    stored_rounds: Vec<RoundReport>,
+    /// The report in `--baseline`. `None` with `--against`.
+    stored: Option<BenchmarkReport>,
     tolerance: f64,
 }
 
 impl Comparison {
     /// `None` if the command line asks for no comparison.
     pub(crate) fn prepare(cli: &Cli) -> Result<Option<Comparison>, String> {
-        let args = &cli.common.rounds;
-        if !args.compares() {
-            if args.tolerance.is_some()
-                || cli.common.fail_if.iter().any(Threshold::needs_comparison)
-            {
+        let (args, against) = (&cli.common.rounds, &cli.common.against.against);
+        if !cli.common.compares() {
+            if args.tolerance.is_some() || args.fail_if.iter().any(Threshold::needs_comparison) {
                 return Err(
                     "--tolerance and --fail-if too-noisy need --baseline or --against".into()
                 );
             }
             return Ok(None);
         }
-        if args.count() < ROUNDS_MIN {
+        if cli.common.round_count() < ROUNDS_MIN {
             return Err(format!("a comparison needs at least --rounds={ROUNDS_MIN}"));
         }
-        let (base_name, stored_rounds) = match &args.baseline {
-            None => (args.against.join(","), Vec::new()),
-            Some(_) if !args.against.is_empty() => {
+        let (base_name, stored) = match &args.baseline {
+            None => (against.join(","), None),
+            Some(_) if !against.is_empty() => {
                 return Err("use either --baseline or --against".into());
             }
             Some(file) => {
                 let name = file.display().to_string();
-                let rounds = read_baseline(cli, file)
+                let stored = read_baseline(cli, file)
                     .map_err(|error| format!("--baseline: {name}: {error}"))?;
-                (name, rounds)
+                (name, Some(stored))
             }
         };
-        let tolerance = args.tolerance.unwrap_or(TOLERANCE_DEFAULT);
-        Ok(Some(Comparison { base_name, stored_rounds, tolerance }))
+        Ok(Some(Comparison { base_name, stored, tolerance: args.tolerance() }))
     }
 
-    /// `other` is the report of the cluster of `--against`.
-    pub(crate) fn judge(
-        self,
-        report: &BenchmarkReport,
-        other: Option<&BenchmarkReport>,
-    ) -> ComparisonReport {
-        let metrics = match other {
-            Some(other) => metrics(&other.rounds, &report.rounds, Ratio::of_pairs, self.tolerance),
-            None => {
-                metrics(&self.stored_rounds, &report.rounds, Ratio::of_independent, self.tolerance)
-            }
-        };
-        let verdict = verdict(&metrics, self.tolerance);
-        ComparisonReport { base: self.base_name, tolerance: self.tolerance, verdict, metrics }
+    /// `other` has the rounds of `--against`.
+    fn metrics(&self, own: &[RoundReport], other: Option<&[RoundReport]>) -> Vec<ComparedMetric> {
+        match &self.stored {
+            Some(stored) => metrics(&stored.rounds, own, Ratio::of_independent, self.tolerance),
+            None => metrics(other.unwrap_or_default(), own, Ratio::of_pairs, self.tolerance),
+        }
+    }
+
+    /// Whether this run has more stalls than the base, but too few to rule out chance.
+    pub(crate) fn suspects_stalls(
+        &self,
+        own: &[RoundReport],
+        other: Option<&[RoundReport]>,
+    ) -> bool {
+        has_undecided_stalls(&self.metrics(own, other))
+    }
+
+    /// Adds the baseline to `report`, and the verdict if the results of both sides are sound.
+    pub(crate) fn add_to(&self, report: &mut BenchmarkReport, is_sound: bool) {
+        let metrics = self.metrics(&report.rounds, report.base.as_ref().map(|it| &it.rounds[..]));
+        report.base = report.base.take().or(self.stored.clone().map(Box::new));
+        if !is_sound {
+            return;
+        }
+        let (base, tolerance) = (self.base_name.clone(), self.tolerance);
+        let verdict = verdict(&metrics, tolerance);
+        if verdict == Verdict::TooNoisy {
+            report.warnings.push(match has_undecided_stalls(&metrics) {
+                true => "this run stalls more than the base, but too rarely to rule out chance: raise --rounds".into(),
+                false => "too noisy to compare: raise --rounds or --tolerance, or use a quieter machine".into(),
+            });
+        }
+        report.comparison = Some(ComparisonReport { base, tolerance, verdict, metrics });
     }
 }
 
-fn read_baseline(cli: &Cli, file: &Path) -> Result<Vec<RoundReport>, String> {
+fn has_undecided_stalls(metrics: &[ComparedMetric]) -> bool {
+    metrics.iter().all(|metric| metric.verdict != Verdict::Worse)
+        && metrics.iter().any(|it| it.name.ends_with(SLOWEST) && it.verdict == Verdict::TooNoisy)
+}
+
+fn read_baseline(cli: &Cli, file: &Path) -> Result<BenchmarkReport, String> {
     const REMEDY: &str =
         "record it with --rounds=20 --output=json, and redirect this run's output to another file";
     let text = read_text(file).map_err(|error| error.to_string())?;
@@ -107,7 +124,7 @@ fn read_baseline(cli: &Cli, file: &Path) -> Result<Vec<RoundReport>, String> {
             "the workload differs: {differences}. Use the same flags, or record a new baseline"
         ));
     }
-    Ok(base.rounds)
+    Ok(BenchmarkReport { base: None, comparison: None, ..base })
 }
 
 /// The figures of one round that are judged.
@@ -117,6 +134,11 @@ pub(crate) fn figures(report: &BenchmarkReport) -> RoundReport {
     if report.requests > 0 {
         figures.insert(P50.into(), report.latency.p50 as f64);
         figures.insert(P99.into(), report.latency.p99 as f64);
+        figures.insert(SLOWEST.into(), report.latency.slowest as f64);
+    }
+    // With writes, the share of hits would depend on how far the run has got.
+    if report.hits + report.misses > 0 && report.kinds.len() == 1 {
+        figures.insert(HITS.into(), report.hits as f64 / (report.hits + report.misses) as f64);
     }
     // A single kind would repeat the totals. An event's delay begins at the response to its write, so
     // slower writes would improve it.
@@ -126,6 +148,7 @@ pub(crate) fn figures(report: &BenchmarkReport) -> RoundReport {
     for kind in kinds {
         figures.insert(format!("{} {P50}", kind.name), kind.latency.p50 as f64);
         figures.insert(format!("{} {P99}", kind.name), kind.latency.p99 as f64);
+        figures.insert(format!("{} {SLOWEST}", kind.name), kind.latency.slowest as f64);
     }
     figures
 }
@@ -147,10 +170,16 @@ fn metrics(
         let values =
             |rounds: &[RoundReport]| rounds.iter().map(|it| it.get(name).copied()).collect();
         let (base, own): (Vec<f64>, Vec<f64>) = Option::zip(values(base), values(own))?;
+        if name.ends_with(SLOWEST) {
+            return judge_stalls(name, &base, &own, 1.0 + 2.0 * tolerance);
+        }
         let ratio = ratio_of(&base, &own);
         let verdict = match name {
             THROUGHPUT => ratio.inverse().verdict(tolerance),
             P50 => ratio.verdict(tolerance),
+            // Both sides read the same keys.
+            HITS if ratio.high < 1.0 => Verdict::Worse,
+            HITS => Verdict::Same,
             _ => ratio.verdict_of_noisy_metric(2.0 * tolerance),
         };
         Some(ComparedMetric {
@@ -161,9 +190,27 @@ fn metrics(
             verdict,
         })
     };
-    let overall = [THROUGHPUT, P50, P99];
+    let overall = [THROUGHPUT, P50, P99, SLOWEST];
     let of_kinds = own[0].keys().map(String::as_str).filter(|name| !overall.contains(name));
     overall.into_iter().chain(of_kinds).filter_map(judge).collect()
+}
+
+/// Stalls that hit a minority of the rounds change no median, so the slowest latencies are judged by
+/// their mean. `limit` is the highest ratio to accept.
+fn judge_stalls(name: &str, base: &[f64], own: &[f64], limit: f64) -> Option<ComparedMetric> {
+    let mean = |values: &[f64]| values.iter().sum::<f64>() / values.len() as f64;
+    let ratio = Ratio::of_means(base, own);
+    // One stall may be an accident of the machine.
+    let worst = own.iter().copied().reduce(f64::max)?;
+    let mean_of_rest = mean(own) - worst / own.len() as f64;
+    let verdict = match ratio.low > limit {
+        true => Verdict::Worse,
+        false if mean_of_rest > 2.0 * limit * mean(base) => Verdict::TooNoisy,
+        false => Verdict::Same,
+    };
+    let metric =
+        ComparedMetric { name: name.into(), base: mean(base), value: mean(own), ratio, verdict };
+    (!base.is_empty()).then_some(metric)
 }
 
 /// A loss in any metric outweighs all gains. A tail nearly always has a wide interval, so its noise
@@ -187,21 +234,15 @@ fn verdict(metrics: &[ComparedMetric], tolerance: f64) -> Verdict {
     }
 }
 
-/// A row under [`HEADING`].
-pub(crate) fn cells(metric: &ComparedMetric) -> [String; HEADING.len()] {
-    let figure = |value: f64| match metric.name.as_str() {
-        THROUGHPUT => format!("{value:.1}/s"),
-        _ => format!("{:.3} ms", Duration::from_nanos(value as u64).as_secs_f64() * 1e3),
+/// Says in which metrics the run is worse than its base, if in any.
+pub(crate) fn losses(comparison: &ComparisonReport) -> Option<String> {
+    let describe = |ComparedMetric { name, ratio, .. }: &ComparedMetric| {
+        let note = if name.ends_with(SLOWEST) { " (it stalls)" } else { "" };
+        format!("{name} is {:.2} times as high{note}", ratio.estimate)
     };
-    let Ratio { estimate, low, high } = metric.ratio;
-    [
-        metric.name.clone(),
-        figure(metric.base),
-        figure(metric.value),
-        format!("{estimate:.3}"),
-        format!("{low:.3} to {high:.3}"),
-        metric.verdict.name().into(),
-    ]
+    let worse = comparison.metrics.iter().filter(|metric| metric.verdict == Verdict::Worse);
+    let worse = Vec::from_iter(worse.take(3).map(describe)).join(", ");
+    (!worse.is_empty()).then(|| format!("worse than the base: {worse}"))
 }
 
 pub(crate) fn verdict_line(comparison: &ComparisonReport) -> String {
@@ -210,28 +251,12 @@ pub(crate) fn verdict_line(comparison: &ComparisonReport) -> String {
     format!("Verdict: {} (against {base}, with a tolerance of {percent}%)", verdict.name())
 }
 
-/// The comparison as text.
-pub(crate) struct Table<'a>(pub(crate) &'a ComparisonReport);
-
-impl Display for Table<'_> {
-    fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
-        writeln!(f, "\nComparison (medians of the rounds):")?;
-        let width = self.0.metrics.iter().map(|metric| metric.name.len()).max().unwrap_or(0);
-        for row in [HEADING.map(String::from)].into_iter().chain(self.0.metrics.iter().map(cells)) {
-            let [name, base, value, ratio, interval, verdict] = row;
-            writeln!(
-                f,
-                "  {name:width$}  {base:>12}  {value:>12}  {ratio:>7}  {interval:>16}  {verdict}"
-            )?;
-        }
-        writeln!(f, "\n{}", verdict_line(self.0))
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::generate::seeded_random;
+
+    const TOLERANCE: f64 = 0.1;
 
     /// Twenty rounds with 10% of noise, of which every tenth is disturbed. `factors` scale p50 and
     /// p99.
@@ -256,7 +281,7 @@ mod tests {
             let count = |factors, wanted| {
                 let judged = |seed: &u64| {
                     let (base, own) = (rounds(2 * seed, [1.0; 2]), rounds(2 * seed + 1, factors));
-                    verdict(&metrics(&base, &own, ratio_of, TOLERANCE_DEFAULT), TOLERANCE_DEFAULT)
+                    verdict(&metrics(&base, &own, ratio_of, TOLERANCE), TOLERANCE)
                 };
                 (0..200).filter(|seed| judged(seed) == wanted).count()
             };
@@ -266,6 +291,37 @@ mod tests {
             assert!(count([0.5, 0.5], Verdict::Better) >= 180);
             assert!(count([1.0, 1.0], Verdict::Worse) <= 2);
             assert!(count([1.0, 1.0], Verdict::Same) >= 160);
+        }
+    }
+
+    /// The verdict on clusters that stall in these shares of their rounds, with the further rounds that
+    /// a suspicion causes.
+    fn verdict_on_stalls(seed: u64, shares: [f64; 2]) -> Verdict {
+        let side = |side: u64, count: u64| {
+            let mut rounds = Vec::from_iter(
+                (0..count).flat_map(|it| rounds(6 * seed + 3 * side + it, [1.0; 2])),
+            );
+            for (nth, round) in (0..).zip(&mut rounds) {
+                let stalls = (seeded_random(!(2 * seed + side), nth) as f64)
+                    < shares[side as usize] * u64::MAX as f64;
+                round.insert(SLOWEST.into(), if stalls { 5e8 } else { 2.0 * round[P99] });
+            }
+            rounds
+        };
+        let judged = (1..=3)
+            .map(|count| metrics(&side(0, count), &side(1, count), Ratio::of_pairs, TOLERANCE));
+        let judged = Vec::from_iter(judged);
+        verdict(judged.iter().find(|it| !has_undecided_stalls(it)).unwrap_or(&judged[2]), TOLERANCE)
+    }
+
+    #[test]
+    fn stalls_in_a_minority_of_the_rounds_are_found_unless_both_sides_have_them() {
+        let worse = |shares| {
+            (0..100).filter(|seed| verdict_on_stalls(*seed, shares) == Verdict::Worse).count()
+        };
+        assert!(worse([0.0, 0.25]) >= 90, "{}", worse([0.0, 0.25]));
+        for share in [0.0, 0.03, 0.1, 0.3] {
+            assert!(worse([share; 2]) <= 2, "{share}");
         }
     }
 }

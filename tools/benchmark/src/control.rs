@@ -1,21 +1,31 @@
-//! Requests beside the load: login, members, status, compaction and hash.
+//! Requests beside the load: login, members, status, compaction, hash and clean-up.
 
+use std::rc::Rc;
 use std::time::{Duration, Instant};
+use urd_base::error::Rejected;
 use urd_proto::etcdserverpb::{
-    CompactionRequest, CompactionResponse, HashKvRequest, HashKvResponse, MemberListRequest,
-    MemberListResponse, RangeRequest, RangeResponse,
+    CompactionRequest, CompactionResponse, DeleteRangeRequest, HashKvRequest, HashKvResponse,
+    LeaseRevokeRequest, MemberListRequest, MemberListResponse, RangeRequest, RangeResponse,
 };
+use urd_proto::keys::prefix_end;
+use urd_tools::grpc::channel::Channel;
+use urd_tools::grpc::connection::Keep;
 use urd_tools::grpc::endpoint::Endpoint;
 use urd_tools::grpc::login::SharedLogin;
-use urd_tools::grpc::unary::{UnaryError, call};
+use urd_tools::grpc::unary::{UnaryError, call, framed};
 use urd_tools::login::ClientCredentials;
 use urd_tools::members;
+use urd_tools::runtime::{spawn_local, within};
 use urd_tools::tls::ClientTls;
+
+use crate::start::try_join;
 
 const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
 const COMPACT_TIMEOUT: Duration = Duration::from_secs(5);
-/// Timeout of HashKV, which takes long over many keys.
-const HASH_TIMEOUT: Duration = Duration::from_secs(60);
+const MEMBER_LIST: &str = "/etcdserverpb.Cluster/MemberList";
+const REVOCATIONS_AT_ONCE: usize = 64;
+/// Timeout of a hash or a deletion, which take long over many keys.
+const LONG_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Logs in at the first endpoint that responds.
 pub(crate) async fn log_in(
@@ -50,10 +60,9 @@ pub(crate) async fn find_leader(
     let Some(responding) = responses.iter().position(Result::is_ok).map(|nth| &given[nth]) else {
         return Err(no_status_error("--target-leader", &responses));
     };
-    let path = "/etcdserverpb.Cluster/MemberList";
     let request = MemberListRequest::default();
     let member_list =
-        call::<_, MemberListResponse>(responding, path, &request, STATUS_TIMEOUT).await;
+        call::<_, MemberListResponse>(responding, MEMBER_LIST, &request, STATUS_TIMEOUT).await;
     let mut all_endpoints = given.to_vec();
     let urls = member_list
         .iter()
@@ -81,6 +90,24 @@ pub(crate) async fn find_leader(
             Err(format!("--target-leader: no leader responds at {tried}{errors}"))
         }
     }
+}
+
+/// An endpoint of each member that is no learner, according to the first of `given` that responds.
+pub(crate) async fn voters(given: &[Endpoint], tls: &ClientTls) -> Result<Vec<Endpoint>, String> {
+    let mut responses = Vec::new();
+    for endpoint in given {
+        let listed: Result<MemberListResponse, _> =
+            call(endpoint, MEMBER_LIST, &MemberListRequest::default(), STATUS_TIMEOUT).await;
+        let voters =
+            listed.iter().flat_map(|list| &list.members).filter(|member| !member.is_learner);
+        let usable = |urls: &[String]| urls.iter().find_map(|url| endpoint.of_member(url, tls));
+        let voters = Vec::from_iter(voters.filter_map(|member| usable(&member.client_urls)));
+        if !voters.is_empty() {
+            return Ok(voters);
+        }
+        responses.push(listed);
+    }
+    Err(no_status_error("--auto-sync-interval", &responses))
 }
 
 /// The error text if `flag` needs a member's status, and all `responses` to Status are errors.
@@ -130,12 +157,47 @@ pub(crate) async fn compact(endpoint: &Endpoint, kept_revisions: i64) -> Result<
     Ok(())
 }
 
+/// Deletes the keys under `prefix`, and revokes those of `leases` that still exist.
+pub(crate) async fn remove(
+    endpoints: &[Endpoint],
+    prefix: Option<&'static str>,
+    leases: Vec<i64>,
+) -> Result<(), String> {
+    assert_ne!(prefix, Some(""), "invariant: a run that cleans up has a prefix of its own");
+    const PATHS: [&str; 2] = ["/etcdserverpb.KV/DeleteRange", "/etcdserverpb.Lease/LeaseRevoke"];
+    let dials =
+        Vec::from_iter(endpoints.iter().filter_map(|it| it.dial(&PATHS, STATUS_TIMEOUT).ok()));
+    if dials.is_empty() {
+        return Err("no endpoint can be resolved".into());
+    }
+    let channel = Rc::new(Channel::connect_to_any(dials, STATUS_TIMEOUT).await?);
+    let send = |path_index, request| {
+        let channel = channel.clone();
+        spawn_local(async move {
+            let answer =
+                within(LONG_TIMEOUT, channel.call(path_index, request, Keep::Nothing)).await;
+            let answer = answer.ok_or_else(|| format!("no response within {LONG_TIMEOUT:?}"))?;
+            let error = answer.outcome.err().map(|error| error.to_string());
+            error.filter(|it| !it.ends_with(Rejected::LeaseNotFound.text())).map_or(Ok(()), Err)
+        })
+    };
+    if let Some(prefix) = prefix {
+        let range_end = prefix_end(prefix.as_bytes());
+        send(0, framed(&DeleteRangeRequest { key: prefix.into(), range_end, prev_kv: false }))
+            .await?;
+    }
+    for leases in leases.chunks(REVOCATIONS_AT_ONCE) {
+        try_join(leases.iter().map(|&id| send(1, framed(&LeaseRevokeRequest { id })))).await?;
+    }
+    Ok(())
+}
+
 /// Requests a server's hash over its keys. Returns the summary that `--check-hashkv` prints.
 pub(crate) async fn hash_kv(endpoint: &Endpoint) -> Result<String, UnaryError> {
     let begin = Instant::now();
     let path = "/etcdserverpb.Maintenance/HashKV";
     let response: HashKvResponse =
-        call(endpoint, path, &HashKvRequest::default(), HASH_TIMEOUT).await?;
+        call(endpoint, path, &HashKvRequest::default(), LONG_TIMEOUT).await?;
     let hash_duration = begin.elapsed();
     let database_bytes = members::status(endpoint, STATUS_TIMEOUT).await?.db_size;
     Ok(format!(

@@ -1,7 +1,7 @@
 //! `--histogram-log`: the latencies in HdrHistogram's interval log format, in nanoseconds.
 //!
-//! Each round is an interval without a tag. Each kind of request has an interval with its name as
-//! the tag, and the tags of the other cluster begin with `against`.
+//! Each second of each round is an interval without a tag. Each kind of request has an interval with
+//! its name as the tag, and the tags of the other cluster begin with `against`.
 
 use std::error::Error;
 use std::fs;
@@ -14,7 +14,7 @@ use urd_tools::report::histogram_of_pairs;
 
 use crate::report::check_writable;
 use crate::rounds::Rounds;
-use crate::run::FinishedRun;
+use crate::series::{Seconds, intervals};
 
 /// By convention, the log gives each interval's maximum in milliseconds.
 const MILLISECOND_NS: f64 = 1e6;
@@ -43,26 +43,38 @@ fn encode(own: &Rounds, other: Option<&Rounds>) -> Result<Vec<u8>, Box<dyn Error
         .with_max_value_divisor(MILLISECOND_NS)
         .begin_log_with(&mut log, &mut serializer)?;
     let sides = [(None, own)].into_iter().chain(other.map(|other| (Some("against"), other)));
-    let mut intervals = Vec::new();
-    for (side, rounds) in sides {
-        let tag = |kind| Vec::from_iter(side.into_iter().chain(kind)).join("/");
-        let mut end = Duration::ZERO;
-        for FinishedRun { report, started_at, .. } in &rounds.finished {
-            let (begin, length) =
-                (*started_at - first.started_at, Duration::from_secs_f64(report.seconds));
-            let kinds = report.kinds.iter().map(|kind| (Some(kind.name.as_str()), &kind.histogram));
-            let histograms = [(None, &report.histogram)].into_iter().chain(kinds);
-            intervals
-                .extend(histograms.map(|(kind, pairs)| (begin, length, tag(kind), pairs.clone())));
-            end = begin + length;
+    let mut rounds = Vec::from_iter(sides.flat_map(|(side, rounds)| {
+        let last = rounds.finished.len() - 1;
+        let missing_rounds =
+            move |nth| if nth == last { rounds.missing_latencies() } else { Vec::new() };
+        rounds
+            .finished
+            .iter()
+            .enumerate()
+            .map(move |(nth, round)| (side, round, missing_rounds(nth)))
+    }));
+    rounds.sort_by_key(|(_, round, _)| round.started_at);
+    for (side, round, missing_rounds) in rounds {
+        let mut write = |kind: Option<&str>, histogram: &_, seconds: f64, length: f64| {
+            let tag = Vec::from_iter(side.into_iter().chain(kind)).join("/");
+            let begin = round.started_at - first.started_at + Duration::from_secs_f64(seconds);
+            let tag = Tag::new(&tag).filter(|_| !tag.is_empty());
+            writer.write_histogram(histogram, begin, Duration::from_secs_f64(length), tag)
+        };
+        let kinds = round.seconds_by_kind.iter().map(|(kind, seconds)| (Some(*kind), seconds));
+        let series: Vec<(_, &Seconds)> =
+            [(None, &round.seconds)].into_iter().chain(kinds).collect();
+        for interval in intervals(round.report.seconds) {
+            for (kind, seconds) in &series {
+                let histogram = seconds.histogram(&interval);
+                write(*kind, &histogram, interval.seconds.start as f64, interval.length_seconds)?;
+            }
         }
-        let missing = rounds.missing_latencies();
-        intervals.extend((!missing.is_empty()).then(|| (end, Duration::ZERO, tag(None), missing)));
-    }
-    intervals.sort_by_key(|(begin, ..)| *begin);
-    for (begin, length, tag, pairs) in intervals {
-        let tag = Tag::new(&tag).filter(|_| !tag.is_empty());
-        writer.write_histogram(&histogram_of_pairs(&pairs), begin, length, tag)?;
+        // Requests without a response belong to no second.
+        let missing = histogram_of_pairs(&[&round.missing[..], &missing_rounds].concat());
+        if !missing.is_empty() {
+            write(None, &missing, round.report.seconds, 0.0)?;
+        }
     }
     Ok(log)
 }

@@ -7,23 +7,27 @@
 //!
 //! | module | content |
 //! |---|---|
-//! | [`cli`], [`args`] | the command line, and the flags that workloads share |
-//! | [`generate`], [`workload`] | keys and values, and the encoded requests |
-//! | [`schedule`] | the schedule of requests |
-//! | [`awaited`], [`record`], [`shortfall`] | the open requests, their results, and those without one |
-//! | [`run`], [`start`] | connects, starts the threads and adds up |
-//! | [`cluster`], [`rounds`], [`sweep`] | repeated runs, and runs at several rates |
-//! | [`settings`], [`compare`], [`threshold`] | the verdict |
-//! | [`text`], [`mod@report`], [`histogram_log`] | the results as text, as a page with plots, and for other tools |
+//! | [`arguments`], [`cli`], [`args`], [`access`] | the command line, and the flags that workloads share |
+//! | [`generate`] | keys, values and random numbers |
+//! | [`schedule`], [`stages`] | the schedule of requests |
+//! | [`awaited`], [`record`], [`series`], [`shortfall`] | the open requests, their results, and those without one |
+//! | [`run`], [`start`], [`interrupt`] | connects, starts the threads and adds up |
+//! | [`cluster`], [`shared`], [`rounds`], [`sweep`], [`capacity`] | repeated runs, and runs at several rates |
+//! | [`settings`], [`compare`], [`threshold`], [`verdict`] | the verdict |
+//! | [`text`], [`table`], [`sections`], [`mod@report`], [`histogram_log`] | the results as text, as a page with plots, and for other tools |
 //! | [`scenarios`] | the workloads, with one task per client |
 //! | [`failover`] | the choice of another member after a failure |
 //!
 //! Exit codes: 0, all requests were successful (after the errors that `--survive-failover`
 //! tolerates) and all events arrived; 1, some did not, or the load could not be prepared; 2, the
-//! command line is wrong; 3, the run has missed a threshold, or is worse than its base.
+//! command line is wrong; 3, the run has missed a threshold, or is worse than its base; 128 and the
+//! number of a signal that has ended the run.
 
+mod access;
 mod args;
+mod arguments;
 mod awaited;
+mod capacity;
 mod cli;
 mod cluster;
 mod compare;
@@ -31,6 +35,7 @@ mod control;
 mod failover;
 mod generate;
 mod histogram_log;
+mod interrupt;
 mod output;
 mod record;
 mod report;
@@ -38,186 +43,191 @@ mod rounds;
 mod run;
 mod scenarios;
 mod schedule;
+mod sections;
+mod series;
 mod settings;
+mod shared;
 mod shortfall;
+mod stages;
 mod start;
 mod sweep;
+mod table;
 mod text;
 mod threshold;
-mod workload;
+mod verdict;
 
-use cli::{Cli, WorkloadArgs};
-use cluster::Cluster;
-use compare::Comparison;
-use output::{complain, print};
-use report::HtmlReport;
 use std::process::ExitCode;
-use sweep::Sweep;
-use threshold::Threshold;
-use urd_tools::grpc::endpoint::Endpoint;
-use urd_tools::ratio::Verdict;
+
+use clap::CommandFactory;
 use urd_tools::report::BenchmarkReport;
 
 use self::args::ReportFormat;
+use self::cli::{Cli, WorkloadArgs};
+use self::cluster::Cluster;
+use self::compare::Comparison;
+use self::output::{complain, print, print_json};
+use self::report::HtmlReport;
+use self::rounds::Rounds;
+use self::sweep::Sweep;
+use self::verdict::Failures;
 
 /// A command line that has passed all checks that need no server.
 struct Plan {
-    endpoints: Vec<Endpoint>,
-    /// Empty without `--against`.
-    other_endpoints: Vec<Endpoint>,
-    comparison: Option<Comparison>,
-    html_report: Option<HtmlReport>,
-    sweep: Option<Sweep>,
+    cli: Cli,
+    own: Cluster,
+    /// The cluster of `--against`.
+    base: Option<Cluster>,
+    mode: Mode,
+}
+
+enum Mode {
+    Rounds(Option<Box<Comparison>>, Option<Box<HtmlReport>>),
+    SeveralRates(Sweep),
 }
 
 fn main() -> ExitCode {
-    let mut cli = urd_tools::flags::parse::<Cli>();
-    if !cli.common.spin.is_zero() {
-        complain("--spin has no effect");
-    }
-    cli.settings = settings::of_arguments(std::env::args_os());
-    let compacts = ["compact-interval", "compaction-interval"]
-        .iter()
-        .any(|flag| cli.settings.contains_key(*flag));
-    if compacts && cli.common.rounds.count() > 1 {
-        complain(
-            "the interval of compactions starts anew in each round, so a shorter round has none",
-        );
-    }
-    let plan = match plan(&cli) {
-        Ok(plan) => plan,
-        Err(error) => {
-            complain(&error);
-            return ExitCode::from(2);
-        }
+    let Ok(plan) = plan().map_err(|error| complain(&error)) else { return ExitCode::from(2) };
+    let failures = benchmark(plan);
+    let failures =
+        failures.unwrap_or_else(|error| Failures { errors: vec![error], missed: Vec::new() });
+    failures.all().iter().for_each(|text| complain(text));
+    let code = match failures {
+        Failures { errors, .. } if !errors.is_empty() => 1,
+        Failures { missed, .. } if !missed.is_empty() => 3,
+        _ => 0,
     };
-    match benchmark(&mut cli, plan) {
-        Ok(missed) => {
-            missed.iter().for_each(|text| complain(text));
-            ExitCode::from(if missed.is_empty() { 0 } else { 3 })
-        }
-        Err(error) => {
-            complain(&error);
-            ExitCode::FAILURE
-        }
-    }
+    ExitCode::from(interrupt::exit_code().unwrap_or(code))
 }
 
-fn plan(cli: &Cli) -> Result<Plan, String> {
+fn plan() -> Result<Plan, String> {
+    let words = arguments::expand(Cli::command(), std::env::args_os().collect(), |it| {
+        std::env::var_os(it)
+    })?;
+    let parsed = urd_tools::flags::try_parse::<Cli>(words.clone(), |command| command);
+    let mut cli = parsed.unwrap_or_else(|error| error.exit());
+    cli.settings = settings::of_arguments(Cli::command(), words);
+    cli.check()?;
     let common = &cli.common;
-    let endpoints = cli.checked_endpoints()?;
-    let other_endpoints = cli.endpoints_of("--against", &common.rounds.against)?;
-    threshold::check_none_dropped(std::env::args_os(), &common.fail_if)?;
-    cli::new_scenario(cli)?;
-    let sweep = (!common.sweep.is_empty()).then(|| Sweep::prepare(cli)).transpose()?;
-    let comparison = Comparison::prepare(cli)?;
-    common.page.histogram_log.as_deref().map_or(Ok(()), histogram_log::check_file)?;
-    let html_report = match sweep {
-        None => HtmlReport::prepare(common, &endpoints, &other_endpoints)?,
-        Some(_) => None,
-    };
-    Ok(Plan { endpoints, other_endpoints, comparison, html_report, sweep })
-}
-
-/// Runs the workload and prints its report. Fails afterwards if the report has errors. Returns the
-/// reasons for the exit code 3.
-fn benchmark(cli: &mut Cli, mut plan: Plan) -> Result<Vec<String>, String> {
-    let credentials = cli.common.credentials()?;
-    let cluster = Cluster::log_in(cli, std::mem::take(&mut plan.endpoints), &credentials)?;
-    let verdict = if let Some(sweep) = plan.sweep {
-        cli.swept_rate = cli.common.sweep.first().copied();
-        if let Some(failed) = cluster.warm_up(cli)? {
-            print_report(cli, &failed.report)?;
-            check_errors(&failed.report)?;
-        }
-        let reports = sweep.run(cli, |cli| Ok(cluster.run(cli)?.report))?;
-        reports.iter().try_for_each(check_errors).map(|()| Vec::new())
+    let own = Cluster::new(&cli, common.access.clone())?;
+    let base =
+        common.against.access(&common.access).map(|it| Cluster::new(&cli, it)).transpose()?;
+    if common.rounds.capacity {
+        capacity::check(&cli)?;
+    }
+    let mode = if common.rounds.capacity || !common.rounds.sweep.is_empty() {
+        Mode::SeveralRates(Sweep::prepare(&cli)?)
     } else {
-        let other = (!plan.other_endpoints.is_empty())
-            .then(|| Cluster::log_in(cli, std::mem::take(&mut plan.other_endpoints), &credentials))
-            .transpose()
-            .map_err(|error| format!("--against: {error}"))?;
-        measure(cli, &cluster, other.as_ref(), plan)?
+        common.output.histogram_log.as_deref().map_or(Ok(()), histogram_log::check_file)?;
+        Mode::Rounds(
+            Comparison::prepare(&cli)?.map(Box::new),
+            HtmlReport::prepare(common)?.map(Box::new),
+        )
     };
-    if let WorkloadArgs::Put(put) = &cli.workload
-        && put.check_hashkv
-    {
-        print_hash_kv(cli, &cluster.choose_endpoints(cli)?.0[0])?;
-    }
-    verdict
+    Ok(Plan { cli, own, base, mode })
 }
 
-/// Runs the rounds, and writes all outputs. The inner result is the verdict on a finished run.
-fn measure(
-    cli: &mut Cli,
-    cluster: &Cluster,
-    other: Option<&Cluster>,
-    plan: Plan,
-) -> Result<Result<Vec<String>, String>, String> {
-    let (own_rounds, other_rounds) = rounds::run(cli, cluster, other)?;
-    let mut report = own_rounds.report();
-    let other_report = other_rounds.as_ref().map(rounds::Rounds::report);
-    let thresholds = &cli.common.fail_if;
-    let mut outcome = check_unexcused_errors(&report, thresholds);
-    if let Some(other) = &other_report {
-        report.warnings.extend(other.warnings.iter().map(|it| format!("--against: {it}")));
-        let errors = other.error_counts.iter();
-        report.warnings.extend(errors.map(|(text, count)| format!("--against: [{count}] {text}")));
-        let checked = check_unexcused_errors(other, thresholds);
-        outcome = checked.map_err(|error| format!("--against: {error}")).and(outcome);
+fn benchmark(Plan { cli, mut own, mut base, mode }: Plan) -> Result<Failures, String> {
+    let credentials = own.access.credentials()?;
+    own.log_in(&cli, &credentials)?;
+    if let Some(base) = &mut base {
+        let has_own_login = cli.common.against.has_own_login();
+        base.log_in(&cli, &if has_own_login { base.access.credentials()? } else { credentials })?;
     }
-    if let Some(comparison) = plan.comparison.filter(|_| outcome.is_ok()) {
-        report.comparison = Some(comparison.judge(&report, other_report.as_ref()));
+    if let Some(flag) = cli.workload.compaction_flag() {
+        complain(&format!(
+            "{flag} compacts the cluster, which discards the history of all its keys"
+        ));
     }
-    print_report(cli, &report)?;
-    if let Some(file) = &cli.common.page.histogram_log {
-        histogram_log::write(file, &own_rounds, other_rounds.as_ref())?;
+    if matches!(mode, Mode::Rounds(_, Some(_))) {
+        base.iter_mut().chain([&mut own]).try_for_each(Cluster::start_sampling)?;
     }
-    if let Some(html_report) = plan.html_report {
-        html_report.write(&report, own_rounds, other_rounds)?;
-    }
-    let mut missed: Vec<_> = thresholds.iter().filter_map(|it| it.miss(&report)).collect();
-    match &report.comparison {
-        Some(it) if it.verdict == Verdict::Worse => missed.push(format!("worse than {}", it.base)),
-        Some(it) if it.verdict == Verdict::TooNoisy => {
-            complain(
-                "too noisy to compare: raise --rounds or --tolerance, or use a quieter machine",
-            );
+    interrupt::listen()?;
+    let outcome = run_mode(&cli, mode, &own, base.as_ref());
+    let cleaned = [own].into_iter().chain(base).filter_map(|cluster| cluster.clean_up(&cli).err());
+    let mut failures =
+        outcome.unwrap_or_else(|error| Failures { errors: vec![error], missed: Vec::new() });
+    failures.errors.extend(cleaned);
+    Ok(failures)
+}
+
+fn run_mode(
+    cli: &Cli,
+    mode: Mode,
+    own: &Cluster,
+    base: Option<&Cluster>,
+) -> Result<Failures, String> {
+    let mut failures = match mode {
+        Mode::Rounds(comparison, page) => measure(cli, own, base, comparison.as_deref(), page)?,
+        Mode::SeveralRates(sweep) if cli.common.rounds.capacity => {
+            capacity::run(cli, sweep, own, base)?
         }
-        _ => {}
+        Mode::SeveralRates(sweep) => {
+            sweep::warm_up(cli, own, cli.common.rounds.sweep[0])?;
+            sweep.run(cli, |pace| Ok(own.run(cli, pace)?.report))?
+        }
+    };
+    if matches!(&cli.workload, WorkloadArgs::Put(put) if put.check_hashkv) {
+        failures.errors.extend(print_hash_kv(cli, own).err());
     }
-    Ok(outcome.map(|()| missed))
+    Ok(failures)
 }
 
-fn check_unexcused_errors(
-    report: &BenchmarkReport,
-    thresholds: &[Threshold],
-) -> Result<(), String> {
-    let are_excused =
-        report.has_only_failed_requests() && thresholds.iter().any(Threshold::limits_errors);
-    if are_excused { Ok(()) } else { check_errors(report) }
-}
-
-fn check_errors(report: &BenchmarkReport) -> Result<(), String> {
-    match report.errors {
-        0 => Ok(()),
-        errors => Err(format!("{errors} errors; {} requests were answered OK", report.requests)),
+/// Runs the rounds, and writes all outputs.
+fn measure(
+    cli: &Cli,
+    own: &Cluster,
+    base: Option<&Cluster>,
+    comparison: Option<&Comparison>,
+    page: Option<Box<HtmlReport>>,
+) -> Result<Failures, String> {
+    let needs_more_rounds = |own: &Rounds, base: Option<&Rounds>| {
+        comparison.is_some_and(|it| {
+            it.suspects_stalls(&own.figures(), base.map(Rounds::figures).as_deref())
+        })
+    };
+    let (own_rounds, base_rounds) = rounds::run(cli, own, base, needs_more_rounds)?;
+    let mut report = own_rounds.report();
+    if let Some(base) = base_rounds.as_ref().map(Rounds::report) {
+        let errors = base.error_counts.iter().map(|(text, count)| format!("[{count}] {text}"));
+        let remarks = base.warnings.iter().cloned().chain(errors);
+        report.warnings.extend(remarks.map(|text| format!("the base: {text}")));
+        report.base = Some(Box::new(base));
     }
+    let thresholds = &cli.common.rounds.fail_if;
+    if let Some(comparison) = comparison {
+        let is_sound = Failures::of(&report, thresholds).errors.is_empty();
+        comparison.add_to(&mut report, is_sound);
+    }
+    let mut failures = Failures::of(&report, thresholds);
+    report.failures = failures.all();
+    // Each output is tried, so that a failure of one loses no other.
+    let output = &cli.common.output;
+    let written = [
+        print_report(cli, &report),
+        (output.histogram_log.as_ref())
+            .map_or(Ok(()), |file| histogram_log::write(file, &own_rounds, base_rounds.as_ref())),
+        if output.report_perfdash { sections::write_perfdash(&report) } else { Ok(()) },
+        page.map_or(Ok(()), |page| {
+            page.write(&report, (own, &own_rounds), base.zip(base_rounds.as_ref()))
+        }),
+    ];
+    failures.errors.extend(written.into_iter().filter_map(Result::err));
+    Ok(failures)
 }
 
 fn print_report(cli: &Cli, report: &BenchmarkReport) -> Result<(), String> {
-    let text = text::TextReport { report, precise: cli.common.precise, sample: cli.common.sample };
-    print(&match cli.common.output {
-        ReportFormat::Json => {
-            serde_json::to_string_pretty(report).map_err(|error| error.to_string())? + "\n"
-        }
-        ReportFormat::Text => text.to_string(),
-        ReportFormat::Etcd => text::EtcdReport(text).to_string(),
-    })?;
-    if let Some(comparison) = &report.comparison {
-        let table = compare::Table(comparison).to_string();
+    let output = &cli.common.output;
+    let text = text::TextReport { report, precise: output.precise, sample: output.sample };
+    match output.format {
+        ReportFormat::Json => print_json(report)?,
+        ReportFormat::Text => print(&text.to_string())?,
+        ReportFormat::Etcd => print(&text::EtcdReport(text).to_string())?,
+    }
+    if report.base.is_some() {
+        let verdict = report.comparison.as_ref().map(compare::verdict_line).unwrap_or_default();
+        let table = format!("\nComparison:\n{}\n{verdict}\n", table::ComparisonTable(report));
         // The other formats are read by programs, which expect nothing else.
-        match cli.common.output {
+        match output.format {
             ReportFormat::Text => print(&table)?,
             ReportFormat::Json | ReportFormat::Etcd => complain(table.trim()),
         }
@@ -226,10 +236,11 @@ fn print_report(cli: &Cli, report: &BenchmarkReport) -> Result<(), String> {
     Ok(())
 }
 
-fn print_hash_kv(cli: &Cli, endpoint: &Endpoint) -> Result<(), String> {
-    let summary = start::executor()?.run(control::hash_kv(endpoint));
+fn print_hash_kv(cli: &Cli, cluster: &Cluster) -> Result<(), String> {
+    let (endpoints, _) = cluster.choose_endpoints(cli)?;
+    let summary = start::executor()?.run(control::hash_kv(&endpoints[0]));
     let summary = summary.map_err(|error| format!("--check-hashkv: {error}"))?;
-    match cli.common.output {
+    match cli.common.output.format {
         ReportFormat::Text | ReportFormat::Etcd => print(&summary),
         // With JSON output the summary goes to stderr, so that stdout stays one JSON document.
         ReportFormat::Json => {

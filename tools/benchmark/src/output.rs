@@ -7,3 +7,7 @@ pub(crate) fn print(text: &str) -> Result<(), String> {
 pub(crate) fn complain(text: &str) {
     urd_tools::output::complain(format_args!("benchmark: {text}"));
 }
+
+pub(crate) fn print_json(value: &impl serde::Serialize) -> Result<(), String> {
+    print(&(serde_json::to_string_pretty(value).map_err(|error| error.to_string())? + "\n"))
+}

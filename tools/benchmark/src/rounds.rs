@@ -1,19 +1,25 @@
 //! `--rounds`: repeats a run on one cluster or alternately on two, and adds up the reports.
 
+use std::slice;
 use std::time::Duration;
 
 use urd_tools::report::{
-    BenchmarkReport, Latency, RequestKindReport, Second, histogram_of_pairs, histogram_pairs,
+    BenchmarkReport, Latency, LeaderChange, RequestKindReport, RoundReport, Second,
+    histogram_of_pairs, histogram_pairs, per,
 };
 
 use crate::cli::Cli;
 use crate::cluster::Cluster;
-use crate::compare;
+use crate::output::complain;
 use crate::record::ClientWaits;
-use crate::report::timeline::add_counts;
 use crate::run::FinishedRun;
 use crate::schedule::Schedule;
+use crate::series::add_counts;
 use crate::shortfall::{self, NEVER_SENT};
+use crate::{compare, interrupt};
+
+/// Without `--rounds`, an undecided comparison may take this many times its rounds.
+const EXTENSION_MAX: u32 = 3;
 
 /// The rounds on one cluster.
 pub(crate) struct Rounds {
@@ -28,42 +34,49 @@ pub(crate) struct Rounds {
 /// Runs the rounds in the order A B B A A B and so on, so that a drift of the machines affects both
 /// clusters alike. A round in which a cluster fails is the last one.
 pub(crate) fn run(
-    cli: &mut Cli,
+    cli: &Cli,
     cluster: &Cluster,
     other: Option<&Cluster>,
+    needs_more: impl Fn(&Rounds, Option<&Rounds>) -> bool,
 ) -> Result<(Rounds, Option<Rounds>), String> {
-    let mut own = Rounds::new(first_round(cli, cluster)?);
-    let mut others = None;
-    if let Some(other) = other.filter(|_| !own.has_failed()) {
-        let first = first_round(cli, other).map_err(|error| format!("--against: {error}"))?;
-        others = Some(Rounds::new(first));
-    }
-    let mut sides: Vec<_> =
-        [(cluster, &mut own)].into_iter().chain(other.zip(others.as_mut())).collect();
-    let count = cli.common.rounds.count();
-    for _ in 1..count {
-        if sides.iter().any(|(_, rounds)| rounds.has_failed()) {
+    let pace = &cli.pace();
+    // A warm-up that fails takes the place of the first round.
+    let first_round = |cluster: &Cluster| {
+        cluster.warm_up(cli, pace)?.map_or_else(|| cluster.run(cli, pace), Ok).map(Rounds::new)
+    };
+    let mut own = first_round(cluster)?;
+    let mut others = other.filter(|_| !own.has_ended()).map(first_round).transpose()?;
+    let usual = cli.common.round_count();
+    let mut count = usual;
+    for done in 1.. {
+        if own.has_ended() || others.as_ref().is_some_and(Rounds::has_ended) {
             break;
+        } else if done == count {
+            let may_extend = cli.common.rounds.rounds.is_none() && count < usual * EXTENSION_MAX;
+            if !may_extend || !needs_more(&own, others.as_ref()) {
+                break;
+            }
+            complain(&format!(
+                "this run seems to stall more than the base, so {usual} more rounds follow"
+            ));
+            count += usual;
         }
-        sides.reverse();
-        for (cluster, rounds) in &mut sides {
-            match cluster.run(cli) {
+        let mut sides = [Some((cluster, &mut own)), other.zip(others.as_mut())];
+        sides.rotate_left(done as usize % 2);
+        for (cluster, rounds) in sides.into_iter().flatten().take_while(|_| !interrupt::has_come())
+        {
+            match cluster.run(cli, pace) {
                 Ok(finished) => rounds.finished.push(finished),
-                Err(error) => rounds.start_error = Some(error),
+                Err(error) => rounds.start_error = Some(error).filter(|_| !interrupt::has_come()),
             }
         }
     }
-    let schedule = Schedule::new(cli.total_requests(), cli.rate(), cli.common.duration);
-    for (_, rounds) in sides.into_iter().filter(|(_, rounds)| rounds.has_failed()) {
+    let planned = Schedule::new(pace, 0).planned_requests().filter(|_| !interrupt::has_come());
+    for rounds in others.iter_mut().chain([&mut own]).filter(|rounds| rounds.has_ended()) {
         let missing = u64::from(count) - rounds.finished.len() as u64;
-        rounds.never_sent = schedule.planned_requests().unwrap_or(0).saturating_mul(missing);
+        rounds.never_sent = planned.unwrap_or(0).saturating_mul(missing);
     }
     Ok((own, others))
-}
-
-/// A warm-up that fails takes the place of the first round.
-fn first_round(cli: &mut Cli, cluster: &Cluster) -> Result<FinishedRun, String> {
-    cluster.warm_up(cli)?.map_or_else(|| cluster.run(cli), Ok)
 }
 
 impl Rounds {
@@ -71,9 +84,14 @@ impl Rounds {
         Rounds { finished: vec![first], start_error: None, never_sent: 0 }
     }
 
-    fn has_failed(&self) -> bool {
-        self.start_error.is_some()
+    fn has_ended(&self) -> bool {
+        interrupt::has_come()
+            || self.start_error.is_some()
             || self.finished.iter().any(|round| !round.report.has_only_failed_requests())
+    }
+
+    pub(crate) fn figures(&self) -> Vec<RoundReport> {
+        self.finished.iter().map(|round| compare::figures(&round.report)).collect()
     }
 
     /// The report of all rounds together.
@@ -82,11 +100,12 @@ impl Rounds {
         let mut client_waits = ClientWaits::default();
         for (nth, round) in self.finished.iter().enumerate() {
             if nth > 0 {
-                append(&mut total, &round.report, &round.peak_names);
+                let offset = (round.started_at - self.finished[0].started_at).as_secs();
+                append(&mut total, round, offset);
             }
             client_waits.add(round.client_waits);
-            total.rounds.push(compare::figures(&round.report));
         }
+        total.rounds = self.figures();
         if let Some(error) = &self.start_error {
             total.errors += 1;
             total.error_counts.insert(format!("a round could not start: {error}"), 1);
@@ -110,17 +129,26 @@ impl Rounds {
         let latency_ns = reports.map(|it| it.latency.slowest).fold(run_ns, u64::max);
         Vec::from_iter((self.never_sent > 0).then_some((latency_ns, self.never_sent)))
     }
-
-    /// The round with the most errors, or else the one with the median p99.
-    pub(crate) fn into_typical(mut self) -> FinishedRun {
-        self.finished.sort_by_key(|round| (round.report.errors, round.report.latency.p99));
-        let last = self.finished.len() - 1;
-        let has_errors = self.finished[last].report.errors > 0;
-        self.finished.swap_remove(if has_errors { last } else { last.div_ceil(2) })
-    }
 }
 
-fn append(total: &mut BenchmarkReport, round: &BenchmarkReport, peak_names: &[&str]) {
+/// `offset` has the seconds from the start of `total` to that of `round`.
+fn append(total: &mut BenchmarkReport, round: &FinishedRun, offset: u64) {
+    let FinishedRun { report: round, peak_names, .. } = round;
+    let leader = total
+        .leader_changes
+        .last()
+        .map_or(&total.endpoints[..], |it| slice::from_ref(&it.endpoint));
+    if total.settings.contains_key("target-leader") && round.endpoints != leader {
+        total
+            .leader_changes
+            .push(LeaderChange { second: offset, endpoint: round.endpoints.concat() });
+    }
+    let changes = round.leader_changes.iter().cloned();
+    total
+        .leader_changes
+        .extend(changes.map(|it| LeaderChange { second: offset + it.second, ..it }));
+    total.hits += round.hits;
+    total.misses += round.misses;
     total.requests += round.requests;
     total.failed += round.failed;
     total.unanswered += round.unanswered;
@@ -136,7 +164,6 @@ fn append(total: &mut BenchmarkReport, round: &BenchmarkReport, peak_names: &[&s
     total.cpu_seconds += round.cpu_seconds;
     let sent = total.requests + total.failed + total.unanswered;
     total.cpu_us_per_request = per(total.cpu_seconds * 1e6, sent as f64);
-    let offset = round.started_unix_seconds.saturating_sub(total.started_unix_seconds);
     let shifted = |row: &Second| Second { second: offset + row.second, ..row.clone() };
     total.over_time.extend(round.over_time.iter().map(shifted));
     if let Some((sum, failover)) = total.failover.as_mut().zip(round.failover.as_ref()) {
@@ -146,9 +173,13 @@ fn append(total: &mut BenchmarkReport, round: &BenchmarkReport, peak_names: &[&s
             sum.longest_without_answer_ns.max(failover.longest_without_answer_ns);
     }
     for kind in &round.kinds {
+        let kind = RequestKindReport {
+            over_time: kind.over_time.iter().map(shifted).collect(),
+            ..kind.clone()
+        };
         match total.kinds.iter_mut().find(|sum| sum.name == kind.name) {
             Some(sum) => append_kind(sum, kind),
-            None => total.kinds.push(kind.clone()),
+            None => total.kinds.push(kind),
         }
     }
     for (name, &count) in &round.counters {
@@ -157,7 +188,8 @@ fn append(total: &mut BenchmarkReport, round: &BenchmarkReport, peak_names: &[&s
     }
 }
 
-fn append_kind(sum: &mut RequestKindReport, kind: &RequestKindReport) {
+fn append_kind(sum: &mut RequestKindReport, kind: RequestKindReport) {
+    sum.over_time.extend(kind.over_time);
     sum.count += kind.count;
     sum.errors += kind.errors;
     sum.seconds += kind.seconds;
@@ -173,14 +205,8 @@ fn add_histogram(sum: &mut Vec<(u64, u64)>, other: &[(u64, u64)]) -> Latency {
     Latency::of(&histogram)
 }
 
-fn per(amount: f64, divisor: f64) -> f64 {
-    if divisor > 0.0 { amount / divisor } else { 0.0 }
-}
-
 #[cfg(test)]
 mod tests {
-    use std::time::Instant;
-
     use super::*;
 
     fn round(latency_ms: u64, requests: u64) -> FinishedRun {
@@ -192,13 +218,7 @@ mod tests {
         };
         report.latency =
             add_histogram(&mut report.histogram, &[(latency_ms * 1_000_000, requests)]);
-        FinishedRun {
-            report,
-            latencies: None,
-            started_at: Instant::now(),
-            client_waits: ClientWaits::default(),
-            peak_names: vec!["bytes"],
-        }
+        FinishedRun { peak_names: vec!["bytes"], ..FinishedRun::of_report(report) }
     }
 
     #[test]
@@ -212,7 +232,6 @@ mod tests {
             (1000, 333.0, 3)
         );
         assert_eq!((total.counters["events"], total.counters["bytes"]), (1000, 980));
-        assert_eq!(rounds.into_typical().report.requests, 5);
     }
 
     #[test]

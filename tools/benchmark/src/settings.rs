@@ -6,23 +6,28 @@
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
 
-use clap::CommandFactory;
+use clap::Command;
 use urd_base::go::GoDuration;
 use urd_tools::flags::duration;
 
-use crate::cli::Cli;
-
 /// The global flags that change the load.
-const GLOBAL: [&str; 6] =
-    ["conns", "clients", "threads", "duration", "target-leader", "survive-failover"];
+const GLOBAL: [&str; 8] = [
+    "conns",
+    "clients",
+    "threads",
+    "duration",
+    "stages",
+    "prefix",
+    "target-leader",
+    "survive-failover",
+];
 /// The flags of workloads that do not.
 const INCIDENTAL: [&str; 3] = ["server-pid", "event-timeout", "check-hashkv"];
 
 pub(crate) type Settings = BTreeMap<String, String>;
 
 /// The settings of a valid command line.
-pub(crate) fn of_arguments(arguments: impl Iterator<Item = OsString>) -> Settings {
-    let mut command = Cli::command();
+pub(crate) fn of_arguments(mut command: Command, arguments: Vec<OsString>) -> Settings {
     command.build();
     let matches = command.try_get_matches_from_mut(arguments).unwrap_or_default();
     let Some((name, matches)) = matches.subcommand() else { return Settings::new() };
@@ -63,10 +68,16 @@ pub(crate) fn differences(base: &Settings, own: &Settings) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
+    use clap::CommandFactory;
+
     use super::*;
+    use crate::cli::Cli;
 
     fn settings(line: &str) -> Settings {
-        of_arguments(format!("benchmark {line}").split(' ').map(OsString::from))
+        of_arguments(
+            Cli::command(),
+            format!("benchmark {line}").split(' ').map(OsString::from).collect(),
+        )
     }
 
     #[test]

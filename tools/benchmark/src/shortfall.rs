@@ -3,8 +3,9 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use hdrhistogram::Histogram;
-use urd_tools::report::BenchmarkReport;
+use urd_tools::report::{BenchmarkReport, LeaderChange, latency_histogram};
 
+use crate::interrupt;
 use crate::record::{ClientWaits, LoadMeasurements};
 use crate::schedule::Schedule;
 
@@ -21,27 +22,35 @@ const BUSY_SHARE_MAX: f64 = 0.9;
 /// In a shorter run, the start and the end distort rates.
 const JUDGED_SECONDS_MIN: f64 = 0.5;
 
-/// Adds the requests without a response to the latencies and the errors. Each has waited until the
-/// end of the run, or of the schedule if that is later.
-pub(crate) fn add_missing_requests(measurements: &mut LoadMeasurements, schedule: &Schedule) {
+/// Adds the requests without a response to the errors, and returns their latencies. Each has waited
+/// until the end of the run, or of the schedule if that is later. `slowest_ns` is that of the others.
+pub(crate) fn add_missing_requests(
+    measurements: &mut LoadMeasurements,
+    schedule: &Schedule,
+    slowest_ns: u64,
+) -> Histogram<u64> {
     let sent = measurements.sent;
     let is_fulfilled = schedule.is_fulfilled.load(Relaxed) && measurements.error_counts.is_empty();
-    let planned = schedule.planned_requests().filter(|_| !is_fulfilled).unwrap_or(sent).max(sent);
-    let end_ns = measurements.end_ns.max(schedule.planned_due_ns(planned).unwrap_or(0));
+    let planned = schedule.planned_requests().filter(|_| !is_fulfilled && !interrupt::has_come());
+    let planned = planned.unwrap_or(sent).max(sent);
+    let end_ns = measurements.end_ns().max(schedule.planned_due_ns(planned).unwrap_or(0));
     measurements.never_sent = planned - sent;
 
-    let histogram = &mut measurements.histogram;
+    let mut histogram = latency_histogram();
     for due_ns in &measurements.unanswered_due_ns {
         histogram.saturating_record(end_ns.saturating_sub(*due_ns));
     }
     // Without a rate, a request has no time of its own. It is at least as late as any other.
-    let longest_ns = end_ns.saturating_sub(measurements.last_response_ns).max(histogram.max());
-    let wait_ns = |number| schedule.planned_due_ns(number).map_or(longest_ns, |due| end_ns - due);
-    record_in_groups(histogram, sent, planned, wait_ns);
+    let longest_ns =
+        end_ns.saturating_sub(measurements.last_response_ns).max(histogram.max()).max(slowest_ns);
+    let wait_ns =
+        |index| schedule.planned_due_ns(index).map_or(longest_ns, |due| end_ns.saturating_sub(due));
+    record_in_groups(&mut histogram, sent, planned, wait_ns);
 
     // A sweep is meant to end at a rate whose backlog it gives up.
     let is_saturated = schedule.gives_up_backlog()
-        && measurements.error_counts.is_empty()
+        && !measurements.has_lost_client
+        && !schedule.is_aborted.load(Relaxed)
         && measurements.unanswered_due_ns.is_empty();
     for (text, count) in [
         (UNANSWERED, measurements.unanswered_due_ns.len() as u64),
@@ -55,13 +64,14 @@ pub(crate) fn add_missing_requests(measurements: &mut LoadMeasurements, schedule
     // Without a schedule, a cluster that has died leaves only a few failed requests, which a threshold
     // for errors would excuse.
     let is_counted = measurements.never_sent > 0 || !measurements.unanswered_due_ns.is_empty();
-    let silence_ns = measurements.end_ns.saturating_sub(measurements.last_response_ns);
+    let silence_ns = measurements.end_ns().saturating_sub(measurements.last_response_ns);
     if !is_counted
         && !measurements.error_counts.is_empty()
         && (measurements.has_lost_client || silence_ns > OUTAGE_NS_MIN)
     {
         measurements.error_counts.insert(OUTAGE.to_owned(), 1);
     }
+    histogram
 }
 
 fn record_in_groups(
@@ -78,7 +88,10 @@ fn record_in_groups(
 
 /// The reasons why the figures may not describe the server at the requested rate.
 pub(crate) fn warnings(report: &BenchmarkReport, waits: ClientWaits) -> Vec<String> {
-    let mut warnings = Vec::new();
+    let change = |LeaderChange { second, endpoint }: &_| {
+        format!("the leader changed after {second} s, and later requests went to {endpoint}")
+    };
+    let mut warnings = Vec::from_iter(report.leader_changes.iter().map(change));
     if report.seconds < JUDGED_SECONDS_MIN {
         return warnings;
     }
@@ -117,16 +130,21 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
+    use crate::schedule::Pace;
+
+    fn schedule(rate: u64, seconds: u64) -> Schedule {
+        Schedule::new(&Pace { rate, duration: Duration::from_secs(seconds), ..Pace::default() }, 0)
+    }
 
     #[test]
     fn requests_that_were_never_sent_wait_until_the_end_of_the_schedule() {
-        let schedule = Schedule::new(None, 1_000_000, Duration::from_secs(1000));
-        let mut measurements = LoadMeasurements::new();
+        let schedule = schedule(1_000_000, 1000);
+        let mut measurements = LoadMeasurements::default();
         measurements.sent = 1;
         measurements.unanswered_due_ns.push(0);
-        add_missing_requests(&mut measurements, &schedule);
-        assert_eq!(measurements.histogram.len(), 1_000_000_000);
-        assert_eq!(measurements.histogram.value_at_quantile(0.5) / 1_000_000_000, 500);
+        let histogram = add_missing_requests(&mut measurements, &schedule, 0);
+        assert_eq!(histogram.len(), 1_000_000_000);
+        assert_eq!(histogram.value_at_quantile(0.5) / 1_000_000_000, 500);
         assert_eq!(
             (measurements.error_counts[UNANSWERED], measurements.error_counts[NEVER_SENT]),
             (1, 999_999_999)
@@ -138,14 +156,11 @@ mod tests {
         for (has_lost_client, failed_at_ns, expected) in
             [(true, 2, 2), (false, 7_000_000_000, 2), (false, 2, 1)]
         {
-            let mut measurements = LoadMeasurements::new();
+            let mut measurements = LoadMeasurements::default();
             (measurements.sent, measurements.has_lost_client) = (2, has_lost_client);
-            measurements.record_response(1, 0, 0);
-            measurements.record_error(failed_at_ns, "failed".into());
-            add_missing_requests(
-                &mut measurements,
-                &Schedule::new(None, 0, Duration::from_secs(9)),
-            );
+            measurements.record_response("put", 1, 0);
+            measurements.record_error(None, failed_at_ns, "failed".into());
+            add_missing_requests(&mut measurements, &schedule(0, 9), 0);
             assert_eq!(measurements.error_counts.len(), expected);
         }
     }

@@ -46,11 +46,15 @@ impl StartBarrier {
         self.barrier.wait();
     }
 
+    pub(crate) fn has_failed(&self) -> bool {
+        self.has_failed.load(Ordering::SeqCst)
+    }
+
     /// Blocks until all load threads are at the start barrier, and starts the run. False if a
     /// thread has failed.
     pub(crate) fn wait_and_start(&self, schedule: &Schedule) -> bool {
         self.barrier.wait();
-        if self.has_failed.load(Ordering::SeqCst) {
+        if self.has_failed() {
             return false;
         }
         self.run_start.get_or_init(|| {

@@ -9,16 +9,24 @@ use urd_tools::report::BenchmarkReport;
 
 use crate::args::ReportFormat;
 use crate::cli::Cli;
-use crate::output::{complain, print};
-use crate::report::{NO_FILE_TO_WRITE, cannot_write, check_writable};
+use crate::cluster::Cluster;
+use crate::interrupt::{self, INTERRUPTED};
+use crate::output::{complain, print, print_json};
+use crate::report::plot::html_escaped;
+use crate::report::{cannot_write, check_files};
+use crate::schedule::Pace;
+use crate::table::{BASE, THIS_RUN};
+use crate::verdict::{self, Failures};
 
 const STEP_DURATION_DEFAULT: Duration = Duration::from_secs(5);
 /// A run that reaches less than this share of its rate ends the sweep.
 const SATURATED_BELOW: f64 = 0.9;
-const HEADING: &str = "      rate requests/s     p50 ms     p99 ms   p99.9 ms     errors\n";
+pub(crate) const HEADING: &str =
+    "      rate requests/s     p50 ms     p99 ms   p99.9 ms     errors";
 /// The next line of a page has its curve.
 const DATA_TAG: &str = "<script type=\"application/json\" id=\"sweep\">\n";
 
+/// Runs at several rates, for `--sweep` or `--capacity`.
 pub(crate) struct Sweep {
     /// From `--report-compare`.
     earlier: Option<Curve>,
@@ -26,120 +34,144 @@ pub(crate) struct Sweep {
 
 impl Sweep {
     pub(crate) fn prepare(cli: &Cli) -> Result<Self, String> {
-        let common = &cli.common;
-        if cli.rate() != 0 {
-            return Err(
-                "--sweep sets the rate: the workload's own --rate or --put-rate must be 0".into()
-            );
+        let (common, rounds, output) = (&cli.common, &cli.common.rounds, &cli.common.output);
+        let is_sweep = !rounds.capacity;
+        let refused = [
+            (
+                "the workload's own --rate or --put-rate",
+                is_sweep && cli.workload.limits().rate != 0,
+            ),
+            ("--stages", common.stages.is_some()),
+            ("--sample", output.sample),
+            ("--precise", output.precise),
+            ("--output=etcd", output.format == ReportFormat::Etcd),
+            ("--histogram-log", output.histogram_log.is_some()),
+            ("--report-perfdash", output.report_perfdash),
+            ("--rounds", rounds.rounds.is_some()),
+            ("--baseline", rounds.baseline.is_some()),
+            ("--against", is_sweep && common.compares()),
+            ("--tolerance", rounds.tolerance.is_some() && !common.compares()),
+            (
+                "--fail-if; use --capacity",
+                is_sweep && !rounds.fail_if.iter().all(|it| it.limits_misses()),
+            ),
+        ];
+        if let Some((flag, _)) = refused.iter().find(|(_, is_set)| *is_set) {
+            let mode = if is_sweep { "--sweep" } else { "--capacity" };
+            return Err(format!("{mode} runs at several rates, so it does not take {flag}"));
         }
-        if common.sample || common.precise {
-            return Err(
-                "--sweep takes neither --sample nor --precise: use --output=json for all details"
-                    .into(),
-            );
-        }
-        if common.output == ReportFormat::Etcd {
-            return Err("etcd's tool has no --sweep: use --output=text or --output=json".into());
-        }
-        if !common.fail_if.is_empty() {
-            return Err("--fail-if judges one run: use --rate instead of --sweep".into());
-        }
-        if common.rounds.compares()
-            || common.rounds.rounds.is_some()
-            || common.page.histogram_log.is_some()
-        {
-            return Err("--rounds, --baseline, --against and --histogram-log need one rate: use --rate instead of --sweep".into());
-        }
-        if !common.sweep.is_sorted() {
+        if !rounds.sweep.is_sorted() {
             return Err("--sweep: list the rates in ascending order".into());
         }
-        match &common.page.report {
-            Some(file) => check_writable(file).map_err(|error| cannot_write(file, &error))?,
-            None if common.page.report_compare.is_some() => return Err(NO_FILE_TO_WRITE.into()),
-            None => {}
-        }
-        Ok(Self { earlier: common.page.report_compare.as_deref().map(read_page).transpose()? })
+        check_files(common)?;
+        Ok(Self { earlier: output.report_compare.as_deref().map(read_page).transpose()? })
     }
 
-    /// Calls `run` for each rate, prints the results, and returns them.
+    /// Calls `run` for each rate of `--sweep`, and prints the results.
     pub(crate) fn run(
         self,
-        cli: &mut Cli,
-        run: impl Fn(&Cli) -> Result<BenchmarkReport, String>,
-    ) -> Result<Vec<BenchmarkReport>, String> {
-        if cli.common.duration.is_zero() && cli.workload.limits().total.is_none() {
-            cli.common.duration = STEP_DURATION_DEFAULT;
-        }
-        let is_text = cli.common.output == ReportFormat::Text;
-        let print_text = |text: &str| if is_text { print(text) } else { Ok(()) };
-        print_text(HEADING)?;
-        let mut reports = Vec::new();
-        // The finished runs are reported even if a later one cannot start.
-        let mut outcome = Ok(());
-        for rate in cli.common.sweep.clone() {
-            cli.swept_rate = Some(rate);
-            let report = match run(cli) {
-                Ok(report) => report,
-                Err(error) => {
-                    outcome = Err(error);
-                    break;
-                }
-            };
-            print_text(&row(&report))?;
+        cli: &Cli,
+        run: impl Fn(&Pace) -> Result<BenchmarkReport, String>,
+    ) -> Result<Failures, String> {
+        let is_text = cli.common.output.format == ReportFormat::Text;
+        let print_line = |text: &str| if is_text { print(&format!("{text}\n")) } else { Ok(()) };
+        print_line(HEADING)?;
+        let (mut reports, mut failures) = (Vec::new(), Failures::default());
+        for &rate in &cli.common.rounds.sweep {
+            // The finished runs are reported even if a later one cannot start.
+            let report = run(&pace(cli, rate)).map_err(|error| failures.errors.push(error));
+            let Ok(report) = report else { break };
+            print_line(&row(&report))?;
             for (error, count) in &report.error_counts {
                 complain(&format!("{count} requests failed: {error}"));
             }
             report.warnings.iter().for_each(|warning| complain(warning));
+            let Failures { errors, missed } = Failures::of(&report, &cli.common.rounds.fail_if);
+            failures.errors.extend(errors);
+            failures.missed.extend(missed);
             let is_saturated = report.requests_per_second < SATURATED_BELOW * rate as f64;
             let advice = if report.errors == 0 { "; more --clients may help" } else { "" };
             reports.push(report);
-            if is_saturated {
+            if interrupt::has_come() {
+                break;
+            } else if is_saturated {
                 complain(&format!("the sweep ends below {rate} requests per second{advice}"));
                 break;
             }
         }
         if !is_text {
-            print(
-                &(serde_json::to_string_pretty(&reports).map_err(|error| error.to_string())?
-                    + "\n"),
-            )?;
+            print_json(&reports)?;
         }
-        if let Some(file) = &cli.common.page.report {
-            self.write_page(file, cli.workload.name(), &reports)
-                .map_err(|error| cannot_write(file, &error))?;
-        }
-        outcome.map(|()| reports)
+        self.write_page(cli, "latency against throughput", &failures.all(), &reports, None)?;
+        Ok(failures)
     }
 
-    fn write_page(
+    /// Does nothing without `--report`.
+    pub(crate) fn write_page(
         self,
-        file: &Path,
-        workload: &str,
-        reports: &[BenchmarkReport],
-    ) -> std::io::Result<()> {
-        let name = file.file_stem().unwrap_or_default().to_string_lossy().into_owned();
-        let curve = Curve { name, points: reports.iter().map(Point::of).collect() };
-        let data = serde_json::to_string(&curve)?.replace('<', "\\u003c");
-        let plots = curve::svg(&Vec::from_iter([curve].into_iter().chain(self.earlier)));
-        let mut rows: String = reports.iter().map(row).collect();
-        for report in reports {
-            rows.extend(
-                report.warnings.iter().map(|it| format!("\nAt {} per second, {it}.", report.rate)),
-            );
+        cli: &Cli,
+        headline: &str,
+        failures: &[String],
+        own: &[BenchmarkReport],
+        base: Option<&[BenchmarkReport]>,
+    ) -> Result<(), String> {
+        let Some(file) = &cli.common.output.report else { return Ok(()) };
+        let file_name = file.file_stem().unwrap_or_default().to_string_lossy();
+        let own_name = if base.is_some() { THIS_RUN } else { &file_name };
+        let (mut curves, mut tables) = (Vec::from_iter(self.earlier), String::new());
+        for (name, reports) in base.map(|base| (BASE, base)).into_iter().chain([(own_name, own)]) {
+            let mut reports = Vec::from_iter(reports);
+            reports.sort_by_key(|report| report.rate);
+            curves.push(Curve {
+                name: name.into(),
+                points: reports.iter().map(|it| Point::of(it)).collect(),
+            });
+            let line = |report: &&BenchmarkReport| {
+                format!(
+                    "{}  {}\n",
+                    row(report),
+                    [&report.failures[..], &report.warnings].concat().join("; ")
+                )
+            };
+            let lines = html_escaped(&String::from_iter(reports.iter().map(line)));
+            tables += &format!("<h2>{}</h2><pre>{HEADING}\n{lines}</pre>\n", html_escaped(name));
         }
+        let data = serde_json::to_string(&curves.last()).map_err(|error| error.to_string())?;
+        let (workload, plots, data) =
+            (cli.workload.name(), curve::svg(&curves), data.replace('<', "\\u003c"));
+        let failures = String::from_iter(
+            failures.iter().map(|it| format!("<h1>Failed: {}</h1>\n", html_escaped(it))),
+        );
         let page = format!(
             "<!doctype html><html lang=\"en\"><meta charset=\"utf-8\"><title>benchmark {workload}</title>\n\
              <body style=\"font-family:sans-serif;max-width:70em;margin:2em auto\">\n\
-             <h1>{workload}: latency against throughput</h1>\n{plots}<pre>{HEADING}{rows}</pre>\n{DATA_TAG}{data}\n</script>\n"
+             {failures}<h1>{workload}, {headline}</h1>\n{plots}{tables}{DATA_TAG}{data}\n</script>\n"
         );
-        fs::write(file, page)
+        fs::write(file, page).map_err(|error| cannot_write(file, &error))
     }
 }
 
-fn row(report: &BenchmarkReport) -> String {
+/// The run at one of the rates. It ends soon even if the cluster cannot keep up.
+pub(crate) fn pace(cli: &Cli, rate: u64) -> Pace {
+    let total = cli.workload.limits().total;
+    let has_end = total.is_some() || !cli.common.duration.is_zero();
+    let duration = if has_end { cli.common.duration } else { STEP_DURATION_DEFAULT };
+    Pace { rate, stages: None, total, duration, gives_up_backlog: true }
+}
+
+pub(crate) fn warm_up(cli: &Cli, cluster: &Cluster, rate: u64) -> Result<(), String> {
+    let Some(failed) = cluster.warm_up(cli, &pace(cli, rate))? else { return Ok(()) };
+    let errors = verdict::errors_of(&failed.report, &[])
+        .into_iter()
+        .chain(failed.report.error_counts.into_keys());
+    let errors = errors.chain(interrupt::has_come().then(|| INTERRUPTED.to_owned()));
+    Err(cluster.access.labelled(Vec::from_iter(errors).join("; ")))
+}
+
+pub(crate) fn row(report: &BenchmarkReport) -> String {
     let Point { requests_per_second, latencies_ms: [p50, p99, p99_9] } = Point::of(report);
     let BenchmarkReport { rate, errors, .. } = report;
-    format!("{rate:10} {requests_per_second:10.0} {p50:10.3} {p99:10.3} {p99_9:10.3} {errors:10}\n")
+    format!("{rate:10} {requests_per_second:10.0} {p50:10.3} {p99:10.3} {p99_9:10.3} {errors:10}")
 }
 
 fn read_page(path: &Path) -> Result<Curve, String> {
@@ -152,27 +184,22 @@ fn read_page(path: &Path) -> Result<Curve, String> {
 
 #[cfg(test)]
 mod tests {
-    use clap::Parser;
-
     use super::*;
-
-    fn parse(line: &str) -> Cli {
-        Cli::parse_from(["benchmark"].into_iter().chain(line.split(' ')))
-    }
+    use crate::cli::parsed;
 
     #[test]
     fn a_sweep_ends_at_saturation_and_its_page_can_be_compared() {
         let directory = tempfile::tempdir().unwrap();
         let page = directory.path().join("<!--.html");
-        let mut cli = parse(&format!("put --sweep=10,20,40,80 --report={}", page.display()));
-        let server = |cli: &Cli| {
-            assert_eq!((cli.common.duration, cli.total_requests()), (STEP_DURATION_DEFAULT, None));
+        let cli = parsed(&format!("put --sweep=10,20,40,80 --report={}", page.display()));
+        let server = |pace: &Pace| {
+            assert_eq!((pace.duration, pace.total), (STEP_DURATION_DEFAULT, None));
             Ok(BenchmarkReport {
-                requests_per_second: cli.rate().min(25) as f64,
+                requests_per_second: pace.rate.min(25) as f64,
                 ..BenchmarkReport::default()
             })
         };
-        Sweep::prepare(&cli).unwrap().run(&mut cli, server).unwrap();
+        Sweep::prepare(&cli).unwrap().run(&cli, server).unwrap();
         let curve = read_page(&page).unwrap();
         assert_eq!(curve.name, "<!--");
         assert!(curve.points.iter().map(|it| it.requests_per_second).eq([10.0, 20.0, 25.0]));
@@ -187,8 +214,9 @@ mod tests {
             "put --report-compare=a",
             "put --sweep=30",
             "put --rounds=2",
+            "put --fail-if=p99>1s",
         ] {
-            assert!(Sweep::prepare(&parse(&format!("{line} --sweep=10,20"))).is_err(), "{line}");
+            assert!(Sweep::prepare(&parsed(&format!("{line} --sweep=10,20"))).is_err(), "{line}");
         }
     }
 }

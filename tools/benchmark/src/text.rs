@@ -5,6 +5,8 @@ use std::time::Duration;
 use urd_base::go::GoDuration;
 use urd_tools::report::BenchmarkReport;
 
+use crate::sections;
+
 /// The number of equal steps from the fastest to the slowest response in the printed histogram.
 const HISTOGRAM_ROWS: usize = 10;
 const BAR_WIDTH: u64 = 40;
@@ -22,7 +24,10 @@ pub(crate) struct TextReport<'a> {
 
 impl Display for TextReport<'_> {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
-        if self.report.requests > 0 {
+        // etcd's script for heat maps takes the first rate for the reads, and the second for the writes.
+        if self.report.workload == "txn-mixed" {
+            self.write_sections(f)?;
+        } else if self.report.requests > 0 {
             self.write_summary(f)?;
             writeln!(
                 f,
@@ -49,8 +54,21 @@ pub(crate) struct EtcdReport<'a>(pub(crate) TextReport<'a>);
 
 impl Display for EtcdReport<'_> {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
-        let text = &self.0;
-        if text.report.requests > 0 {
+        self.0.write_sections(f)?;
+        self.0.write_errors(f)?;
+        writeln!(f)
+    }
+}
+
+impl TextReport<'_> {
+    fn write_sections(&self, f: &mut Formatter<'_>) -> fmt::Result {
+        for section in sections::of(self.report) {
+            let text = TextReport { report: &section.figures, ..*self };
+            f.write_str(&section.heading)?;
+            if text.report.requests == 0 {
+                writeln!(f)?;
+                continue;
+            }
             text.write_summary(f)?;
             text.write_histogram(f)?;
             writeln!(f, "\nLatency distribution:")?;
@@ -65,12 +83,9 @@ impl Display for EtcdReport<'_> {
                 writeln!(f)?;
             }
         }
-        text.write_errors(f)?;
-        writeln!(f)
+        Ok(())
     }
-}
 
-impl TextReport<'_> {
     fn format_number(&self, value: f64) -> String {
         if self.precise { format!("{value}") } else { format!("{value:.4}") }
     }
@@ -125,16 +140,21 @@ impl TextReport<'_> {
 
     fn write_seconds_as_table(&self, f: &mut Formatter<'_>) -> fmt::Result {
         writeln!(f, "\nThroughput over time:")?;
-        writeln!(f, "  second  requests/s  average ms  slowest ms  errors")?;
+        writeln!(
+            f,
+            "  second  requests/s  average ms  slowest ms  errors      p50 ms      p99 ms"
+        )?;
         for row in &self.report.over_time {
             writeln!(
                 f,
-                "  {:6}  {:10}  {:10.3}  {:10.3}  {:6}",
+                "  {:6}  {:10.0}  {:10.3}  {:10.3}  {:6}  {:10.3}  {:10.3}",
                 row.second,
-                row.requests,
+                row.per_second(),
                 row.average_ns as f64 / MILLISECOND_NS,
                 row.slowest_ns as f64 / MILLISECOND_NS,
-                row.errors
+                row.errors,
+                row.p50_ns as f64 / MILLISECOND_NS,
+                row.p99_ns as f64 / MILLISECOND_NS,
             )?;
         }
         Ok(())
@@ -150,19 +170,20 @@ impl TextReport<'_> {
         for row in &self.report.over_time {
             writeln!(
                 f,
-                "{},{},{},{},{}",
+                "{},{},{},{},{:.0}",
                 self.report.started_unix_seconds + row.second,
                 format_ns(row.fastest_ns),
                 format_ns(row.average_ns),
                 format_ns(row.slowest_ns),
-                row.requests
+                row.per_second()
             )?;
         }
         Ok(())
     }
 
     fn write_request_kinds(&self, f: &mut Formatter<'_>) -> fmt::Result {
-        for kind in &self.report.kinds {
+        // A single kind would repeat the totals.
+        for kind in self.report.kinds.iter().filter(|_| self.report.kinds.len() > 1) {
             writeln!(f, "\nOf kind {}:", kind.name)?;
             writeln!(f, "  Count:\t{} ({} failed)", kind.count, kind.errors)?;
             writeln!(f, "  Per second:\t{}", self.format_number(kind.per_second))?;
@@ -185,11 +206,15 @@ impl TextReport<'_> {
     }
 
     fn write_counters(&self, f: &mut Formatter<'_>) -> fmt::Result {
-        if self.report.counters.is_empty() {
+        let BenchmarkReport { hits, misses, counters, .. } = self.report;
+        let reads = [("hits", hits), ("misses", misses)].into_iter().filter(|_| hits + misses > 0);
+        let counters =
+            Vec::from_iter(reads.chain(counters.iter().map(|(name, count)| (&**name, count))));
+        if counters.is_empty() {
             return Ok(());
         }
         writeln!(f, "\nCounted:")?;
-        for (name, count) in &self.report.counters {
+        for (name, count) in counters {
             writeln!(f, "  {name}:\t{count}")?;
         }
         Ok(())
@@ -235,7 +260,8 @@ mod tests {
         for nth in 1..=100 {
             histogram.saturating_record(nth * 1_000_000);
         }
-        let second = |second, requests| Second { second, requests, ..Second::default() };
+        let second =
+            |second, requests| Second { second, requests, seconds: 1.0, ..Second::default() };
         BenchmarkReport {
             requests: 100,
             seconds: 2.0,
@@ -295,7 +321,11 @@ mod tests {
         };
         let counters = [("retries".to_string(), 3)].into();
         let text = text(
-            &BenchmarkReport { kinds: vec![kind], counters, ..BenchmarkReport::default() },
+            &BenchmarkReport {
+                kinds: vec![kind.clone(), kind],
+                counters,
+                ..BenchmarkReport::default()
+            },
             false,
         );
         for part in ["Of kind event:\n  Count:\t100 (0 failed)", "12.5000", "99.9%:\t100."] {

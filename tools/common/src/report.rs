@@ -18,7 +18,11 @@ const LATENCY_DIGITS: u8 = 3;
 
 /// An empty histogram of latencies.
 pub fn latency_histogram() -> Histogram<u64> {
-    Histogram::new_with_bounds(LATENCY_NS_MIN, LATENCY_NS_MAX, LATENCY_DIGITS)
+    latency_histogram_with_digits(LATENCY_DIGITS)
+}
+
+pub fn latency_histogram_with_digits(digits: u8) -> Histogram<u64> {
+    Histogram::new_with_bounds(LATENCY_NS_MIN, LATENCY_NS_MAX, digits)
         .expect("invariant: constant bounds, the lowest above 0 and the digits below 6")
 }
 
@@ -46,6 +50,17 @@ pub struct BenchmarkReport {
     /// Scheduled requests that were left when the run ended.
     #[serde(default)]
     pub never_sent: u64,
+    /// Reads that found a key, and those that found none.
+    #[serde(default)]
+    pub hits: u64,
+    #[serde(default)]
+    pub misses: u64,
+    /// Why the exit code is not 0. Empty if the run has passed.
+    #[serde(default)]
+    pub failures: Vec<String>,
+    /// The moves that `--target-leader` has followed.
+    #[serde(default)]
+    pub leader_changes: Vec<LeaderChange>,
     /// What has limited the run, such as too few clients.
     #[serde(default)]
     pub warnings: Vec<String>,
@@ -86,6 +101,16 @@ pub struct BenchmarkReport {
     /// `None` without `--baseline` and `--against`.
     #[serde(default)]
     pub comparison: Option<ComparisonReport>,
+    /// The results of `--against`, or those in `--baseline`.
+    #[serde(default)]
+    pub base: Option<Box<BenchmarkReport>>,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct LeaderChange {
+    /// Seconds since the start of the run.
+    pub second: u64,
+    pub endpoint: String,
 }
 
 /// The figures that comparisons judge, by name: `throughput`, and latencies in nanoseconds such as
@@ -105,9 +130,9 @@ pub struct ComparisonReport {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ComparedMetric {
     pub name: String,
-    /// The median of the base's rounds.
+    /// The median of the base's rounds. For `slowest`, the mean.
     pub base: f64,
-    /// The median of this run's rounds.
+    /// The same of this run's rounds.
     pub value: f64,
     /// This run to the base.
     pub ratio: Ratio,
@@ -136,6 +161,8 @@ pub struct RequestKindReport {
     pub per_second: f64,
     pub latency: Latency,
     pub histogram: Vec<(u64, u64)>,
+    #[serde(default)]
+    pub over_time: Vec<Second>,
 }
 
 /// Latencies in nanoseconds.
@@ -156,15 +183,32 @@ pub struct Latency {
     pub slowest: u64,
 }
 
-/// The requests that ended in one second of the run.
+/// The requests that ended in one second of the run. Latencies have two significant digits.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
 pub struct Second {
     pub second: u64,
+    /// The length of the interval. The last one of a round is not exactly a second.
+    pub seconds: f64,
     pub requests: u64,
     pub errors: u64,
     pub fastest_ns: u64,
     pub average_ns: u64,
+    pub p50_ns: u64,
+    pub p99_ns: u64,
+    pub p99_9_ns: u64,
     pub slowest_ns: u64,
+}
+
+impl Second {
+    pub fn per_second(&self) -> f64 {
+        per(self.requests as f64, self.seconds)
+    }
+}
+
+/// A quotient that is 0 if the divisor is.
+pub fn per(amount: f64, divisor: f64) -> f64 {
+    if divisor > 0.0 { amount / divisor } else { 0.0 }
 }
 
 impl Latency {
@@ -220,6 +264,22 @@ impl BenchmarkReport {
     /// wrong result, which no threshold excuses.
     pub fn has_only_failed_requests(&self) -> bool {
         self.errors <= self.failed
+    }
+
+    /// The counts and latencies of one kind, in the form of a whole report.
+    pub fn of_kind(&self, name: &str) -> BenchmarkReport {
+        let kind = self.kinds.iter().find(|kind| kind.name == name).cloned().unwrap_or_default();
+        BenchmarkReport {
+            started_unix_seconds: self.started_unix_seconds,
+            requests: kind.count,
+            errors: kind.errors,
+            seconds: kind.seconds,
+            requests_per_second: kind.per_second,
+            latency: kind.latency,
+            histogram: kind.histogram,
+            over_time: kind.over_time,
+            ..BenchmarkReport::default()
+        }
     }
 
     pub fn latency_histogram(&self) -> Histogram<u64> {

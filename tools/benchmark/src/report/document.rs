@@ -28,8 +28,9 @@ pub(super) type Curve = Vec<u64>;
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct ReportedRun {
-    /// The report's file name, without the extension.
     pub(super) name: String,
+    /// Whether the page is about another run, which is compared with this one.
+    pub(super) is_base: bool,
     pub(super) setup: RunSetup,
     /// Without the histograms and `over_time`.
     pub(super) report: BenchmarkReport,
@@ -53,8 +54,10 @@ impl ReportedRun {
         let mut kind_curves = Vec::new();
         for kind in &mut report.kinds {
             let histogram = histogram_of_pairs(&std::mem::take(&mut kind.histogram));
+            kind.over_time.clear();
             kind_curves.push(percentile_curve(&histogram));
         }
+        report.base = None;
         report.histogram.clear();
         report.over_time.clear();
         report.error_counts = most_frequent_errors(&report.error_counts);
@@ -62,17 +65,17 @@ impl ReportedRun {
             failover.error_counts = most_frequent_errors(&failover.error_counts);
         }
         let setup = RunSetup::new(report.started_unix_seconds);
-        ReportedRun { name, setup, report, curve, kind_curves, timeline, members }
+        ReportedRun { name, is_base: false, setup, report, curve, kind_curves, timeline, members }
     }
 
-    /// Reads the first run from the HTML of an earlier `--report`.
+    /// Reads the run from the HTML of an earlier `--report`.
     pub(super) fn from_html(html: &str) -> Result<ReportedRun, String> {
         let (_, rest) =
             html.split_once(JSON_OPENING_TAG).ok_or("it is not a page written by --report")?;
         let json = rest.split(JSON_CLOSING_TAG).next().unwrap_or_default();
         let runs: Vec<ReportedRun> = serde_json::from_str(json)
             .map_err(|error| format!("its data is damaged, or from another version: {error}"))?;
-        runs.into_iter().next().ok_or_else(|| "it has no run".into())
+        runs.into_iter().find(|run| !run.is_base).ok_or_else(|| "it has no run".into())
     }
 
     /// CPU time of all servers per successful request, in microseconds. `None` if a server has no
@@ -117,7 +120,7 @@ fn percentile_curve(histogram: &Histogram<u64>) -> Curve {
     points.map(|nth| histogram.value_at_quantile(quantile(nth))).collect()
 }
 
-pub(super) fn most_frequent_errors(errors: &BTreeMap<String, u64>) -> BTreeMap<String, u64> {
+fn most_frequent_errors(errors: &BTreeMap<String, u64>) -> BTreeMap<String, u64> {
     let mut sorted: Vec<(&String, u64)> =
         errors.iter().map(|(text, &count)| (text, count)).collect();
     sorted.sort_by_key(|&(_, count)| std::cmp::Reverse(count));

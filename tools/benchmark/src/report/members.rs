@@ -1,15 +1,18 @@
 //! CPU and memory use of the servers. One thread per server reads them from `/metrics` every
 //! second.
 
-use crate::args::CommonArgs;
-use crate::report::timeline::Timeline;
+use crate::access::Access;
 use serde::{Deserialize, Serialize};
+use std::ops::Range;
+use std::sync::Arc;
 use std::sync::mpsc::{self, RecvTimeoutError};
-use std::thread::{self, JoinHandle};
+use std::thread;
 use std::time::{Duration, Instant};
+use urd_base::mutex::Mutex;
 use urd_tools::grpc::endpoint::Endpoint;
-use urd_tools::http::{self, HttpRequest, Timeouts};
-use urd_tools::tls::{ClientTls, HTTP_1};
+use urd_tools::http::{self, HttpAnswer, HttpClientError, HttpRequest, Timeouts};
+use urd_tools::report::per;
+use urd_tools::tls::HTTP_1;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 const TIMEOUTS: Timeouts =
@@ -47,59 +50,57 @@ struct Sample {
     memory_bytes: f64,
 }
 
-/// The threads that sample the servers' metrics. They end when the `UsageSampler` is finished or
-/// dropped.
-pub(crate) struct UsageSampler {
-    /// Dropping a sender makes its thread take a last sample and exit. Nothing is ever sent.
-    stop_senders: Vec<mpsc::Sender<()>>,
-    threads: Vec<(String, JoinHandle<Samples>)>,
+/// The threads that sample the servers' metrics. They end when this is dropped.
+pub(crate) struct UsageSampler(Vec<SampledServer>);
+
+struct SampledServer {
+    authority: String,
+    samples: Arc<Mutex<Samples>>,
+    /// Asks for a sample, after which the thread drops the sender that it was given.
+    requests: mpsc::Sender<mpsc::Sender<()>>,
 }
 
 impl UsageSampler {
-    /// Starts a sampling thread for each server. Returns once each has its first sample, or has
-    /// failed to get it.
-    pub(crate) fn start(
-        common: &CommonArgs,
-        endpoint_flags: &[String],
-        endpoints: &[Endpoint],
-    ) -> Result<UsageSampler, String> {
-        let tls = common.tls(HTTP_1)?;
-        let (ready, all_ready) = mpsc::channel::<()>();
-        let mut sampler = UsageSampler { stop_senders: Vec::new(), threads: Vec::new() };
-        for (endpoint_flag, endpoint) in endpoint_flags.iter().zip(endpoints) {
-            let (stop, stopped) = mpsc::channel();
-            let url = metrics_url(endpoint_flag, &endpoint.authority);
-            let tls = tls.clone();
-            let ready = ready.clone();
-            let sample_until_stopped = move || {
-                let mut samples = Samples::default();
-                samples.fetch_sample(&url, &tls);
-                drop(ready);
-                while stopped.recv_timeout(INTERVAL) == Err(RecvTimeoutError::Timeout) {
-                    samples.fetch_sample(&url, &tls);
-                }
-                samples.fetch_sample(&url, &tls);
-                samples
+    pub(crate) fn start(access: &Access, endpoints: &[Endpoint]) -> Result<UsageSampler, String> {
+        let tls = access.tls(HTTP_1)?;
+        let start = |(endpoint_flag, endpoint): (&String, &Endpoint)| {
+            let (url, tls) = (metrics_url(endpoint_flag, &endpoint.authority), tls.clone());
+            let (requests, requested) = mpsc::channel();
+            let samples = Arc::<Mutex<Samples>>::default();
+            let server = SampledServer {
+                authority: endpoint.authority.clone(),
+                samples: samples.clone(),
+                requests,
             };
-            sampler.stop_senders.push(stop);
-            sampler.threads.push((endpoint.authority.clone(), thread::spawn(sample_until_stopped)));
-        }
-        drop(ready);
-        // Wait for the first sample of every server: each sampling thread drops its sender after
-        // that sample.
-        while all_ready.recv().is_ok() {}
-        Ok(sampler)
+            thread::spawn(move || {
+                loop {
+                    let request = requested.recv_timeout(INTERVAL);
+                    if matches!(request, Err(RecvTimeoutError::Disconnected)) {
+                        return;
+                    }
+                    let answer =
+                        http::send(&url, &tls, HttpRequest::new("GET", "/metrics"), TIMEOUTS);
+                    samples.lock().add(answer);
+                }
+            });
+            server
+        };
+        Ok(UsageSampler(access.endpoints.iter().zip(endpoints).map(start).collect()))
     }
 
-    /// Stops sampling. Returns each server's CPU and memory use in the intervals of `timeline`,
-    /// which starts at `begin`.
-    pub(crate) fn finish(self, begin: Instant, timeline: &Timeline) -> Vec<ServerUsage> {
-        drop(self.stop_senders);
-        let join_thread = |(endpoint, thread): (String, JoinHandle<Samples>)| {
-            let samples = thread.join().unwrap_or_default();
-            samples.into_usage(endpoint, begin, timeline)
-        };
-        self.threads.into_iter().map(join_thread).collect()
+    /// Returns once each server has a new sample, or has failed to give one.
+    pub(crate) fn sample_now(&self) {
+        let (done, all_done) = mpsc::channel();
+        for server in &self.0 {
+            server.requests.send(done.clone()).ok();
+        }
+        drop(done);
+        while all_done.recv().is_ok() {}
+    }
+
+    /// Each server's CPU and memory use in intervals that consist of these spans of time.
+    pub(crate) fn usage(&self, intervals: &[Vec<Range<Instant>>]) -> Vec<ServerUsage> {
+        self.0.iter().map(|it| it.samples.lock().usage(it.authority.clone(), intervals)).collect()
     }
 }
 
@@ -116,8 +117,8 @@ fn metrics_url(endpoint_flag: &str, authority: &str) -> String {
 }
 
 impl Samples {
-    fn fetch_sample(&mut self, url: &str, tls: &ClientTls) {
-        let fetched = match http::send(url, tls, HttpRequest::new("GET", "/metrics"), TIMEOUTS) {
+    fn add(&mut self, answer: Result<HttpAnswer, HttpClientError>) {
+        let fetched = match answer {
             Ok(answer) if answer.status == 200 => {
                 let metrics = String::from_utf8_lossy(&answer.body);
                 if self.program.is_empty() {
@@ -137,23 +138,25 @@ impl Samples {
         }
     }
 
-    fn into_usage(self, endpoint: String, run_start: Instant, timeline: &Timeline) -> ServerUsage {
-        let sample_at = |seconds| self.interpolate(run_start + Duration::from_secs_f64(seconds));
-        let cpu_seconds_between = |begin: f64, end: f64| {
-            let used_seconds = sample_at(end)?.cpu_seconds - sample_at(begin)?.cpu_seconds;
+    fn usage(&self, endpoint: String, intervals: &[Vec<Range<Instant>>]) -> ServerUsage {
+        let cpu_seconds_in = |span: &Range<Instant>| {
+            let used =
+                self.interpolate(span.end)?.cpu_seconds - self.interpolate(span.start)?.cpu_seconds;
             // The difference is negative if a restart reset the counter.
-            (used_seconds >= 0.0).then_some(used_seconds)
+            (used >= 0.0).then_some(used)
         };
-        let cpu = timeline.interval_bounds().map(|(begin, end)| {
-            let cores = cpu_seconds_between(begin, end)? / (end - begin).max(f64::EPSILON);
-            Some((cores * 1000.0).round() / 1000.0)
+        let cpu = intervals.iter().map(|spans| {
+            let seconds: Duration = spans.iter().map(|span| span.end - span.start).sum();
+            let used = spans.iter().map(cpu_seconds_in).sum::<Option<f64>>()?;
+            Some((per(used, seconds.as_secs_f64()) * 1000.0).round() / 1000.0)
         });
-        let memory =
-            timeline.interval_bounds().map(|(_, end)| Some(sample_at(end)?.memory_bytes as u64));
+        let memory = intervals
+            .iter()
+            .map(|spans| Some(self.interpolate(spans.last()?.end)?.memory_bytes as u64));
         let has_answered = self.samples.iter().any(|(_, sample)| sample.is_some());
         ServerUsage {
             endpoint,
-            cpu_seconds: cpu_seconds_between(0.0, timeline.seconds),
+            cpu_seconds: intervals.iter().flatten().map(cpu_seconds_in).sum(),
             cpu: cpu.collect(),
             memory_bytes: memory.collect(),
             program: self.program.clone(),
@@ -236,9 +239,10 @@ mod tests {
             let sample = |cpu_seconds| Sample { cpu_seconds, memory_bytes: 1e6 };
             let samples = figures.iter().zip(0..);
             let samples = samples.map(|(cpu, nth)| (at(nth * 1000), cpu.map(sample))).collect();
-            let rate = vec![1.0; seconds.ceil() as usize];
-            let timeline = Timeline { seconds, interval: 1, rate, ..Timeline::default() };
-            Samples { samples, ..Samples::default() }.into_usage("a:1".into(), begin, &timeline)
+            let time = |second: f64| begin + Duration::from_secs_f64(second.min(seconds));
+            let spans = (0..seconds.ceil() as u32)
+                .map(|it| Vec::from_iter([time(it.into())..time((it + 1).into())]));
+            Samples { samples, ..Samples::default() }.usage("a:1".into(), &Vec::from_iter(spans))
         };
         let short = member(&[Some(10.0), Some(12.0)], 0.5);
         assert_eq!((short.cpu, short.cpu_seconds), (vec![Some(2.0)], Some(1.0)));

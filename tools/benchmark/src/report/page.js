@@ -92,7 +92,7 @@ for (const plot of document.querySelectorAll('.plot')) {
 const table = ({ name, timeline, members }) => {
   const columns = [
     ['requests/s', 'rate', timeline.rate], ['errors', 'count', timeline.errors],
-    ['50 %', 'time', timeline.p50], ['99 %', 'time', timeline.p99], ['slowest', 'time', timeline.slowest],
+    ['p50', 'time', timeline.p50], ['p99', 'time', timeline.p99], ['slowest', 'time', timeline.slowest],
   ];
   for (const { endpoint, cpu, memory_bytes } of members) {
     columns.push([`CPU of ${endpoint}`, 'cpu', cpu], [`memory of ${endpoint}`, 'bytes', memory_bytes]);

@@ -4,22 +4,25 @@ use super::axis::{Axis, HorizontalAxis};
 use super::document::{
     self, Curve, JSON_CLOSING_TAG, JSON_OPENING_TAG, POINTS_PER_NINE, ReportedRun,
 };
-use super::header::{page_title, render_header};
+use super::header::render_header;
 use super::plot::{Plot, Series, html_escaped};
 use super::unit::{Unit, with_commas};
+use crate::table::{self, JUDGEMENT_HEADINGS, Row};
 use urd_tools::report::BenchmarkReport;
 
 const STYLE: &str = include_str!("page.css");
 const SCRIPT: &str = include_str!("page.js");
 
-/// `runs` has the new run first, then the one from `--report-compare` or `--against`, if any.
+/// `runs` has the base or the run of `--report-compare` first, if there is one. `report` is that of the
+/// last.
 pub(super) fn render_page(
-    total: &BenchmarkReport,
+    headline: &str,
+    report: &BenchmarkReport,
     runs: &[&ReportedRun],
 ) -> Result<String, String> {
     let plots = [
-        render_throughput(runs),
-        render_percentiles_and_figures(runs),
+        render_figures(report, runs),
+        render_row([render_throughput(runs)].into_iter().chain(render_percentiles(runs)).collect()),
         render_latencies_over_time(runs),
         render_server_usage(runs),
         render_request_kinds(runs),
@@ -32,8 +35,8 @@ pub(super) fn render_page(
          <title>{}</title>\n<style>\n{STYLE}</style>\n{}{}{}{}\
          <details id=\"values\"><summary>All values over time</summary></details>\n\
          {JSON_OPENING_TAG}{}{JSON_CLOSING_TAG}\n<script>\n{SCRIPT}</script>\n</html>\n",
-        html_escaped(&page_title(total)),
-        render_header(total, runs),
+        html_escaped(&format!("{}: {headline}", report.workload)),
+        render_header(headline, report, runs),
         plots.concat(),
         render_errors(runs),
         render_setup(runs),
@@ -117,8 +120,8 @@ fn render_latencies_over_time(runs: &[&ReportedRun]) -> String {
         // JSON, and the values.
         let lines = [
             (2, "slowest", "timeline.slowest", &timeline.slowest),
-            (1, "99 %", "timeline.p99", &timeline.p99),
-            (0, "50 %", "timeline.p50", &timeline.p50),
+            (1, "p99", "timeline.p99", &timeline.p99),
+            (0, "p50", "timeline.p50", &timeline.p50),
         ];
         let to_series =
             |(shade, name, json_path, values): (usize, &str, &str, &Vec<Option<u64>>)| {
@@ -139,7 +142,10 @@ fn render_latencies_over_time(runs: &[&ReportedRun]) -> String {
         Unit::Nanoseconds,
         series_by_run.iter().flat_map(|series| all_values(series)),
     );
-    let plots = series_by_run.into_iter().zip(runs).filter(|(_, run)| run.report.requests > 0);
+    let plots = series_by_run
+        .into_iter()
+        .zip(runs)
+        .filter(|(_, run)| run.timeline.p50.iter().any(Option::is_some));
     let plots = plots.map(|(series, run)| {
         let title =
             if runs.len() > 1 { format!("Latency of {}", run.name) } else { "Latency".into() };
@@ -165,7 +171,7 @@ fn render_row(plots: Vec<String>) -> String {
     }
 }
 
-fn render_percentiles_and_figures(runs: &[&ReportedRun]) -> String {
+fn render_percentiles(runs: &[&ReportedRun]) -> Option<String> {
     let curves: Vec<RunCurve<'_>> = runs
         .iter()
         .enumerate()
@@ -177,12 +183,10 @@ fn render_percentiles_and_figures(runs: &[&ReportedRun]) -> String {
         })
         .collect();
     let axis = latency_axis(runs.iter().map(|run| &run.curve));
-    let mut blocks = vec![render_figures(runs)];
-    if runs.iter().any(|run| !run.curve.is_empty()) {
+    runs.iter().any(|run| !run.curve.is_empty()).then(|| {
         let plot = percentile_plot("Latency", "by percentile", axis, curves);
-        blocks.push(Plot { has_legend: runs.len() > 1, ..plot }.to_html());
-    }
-    render_row(blocks)
+        Plot { has_legend: runs.len() > 1, ..plot }.to_html()
+    })
 }
 
 fn latency_axis<'a>(curves: impl Iterator<Item = &'a Curve> + Clone) -> Axis {
@@ -223,66 +227,45 @@ fn percentile_plot(title: &str, subtitle: &str, axis: Axis, curves: Vec<RunCurve
     }
 }
 
-/// Renders the table of throughput, latencies, errors and server load. With two runs, adds the
-/// ratio of the first to the second.
-fn render_figures(runs: &[&ReportedRun]) -> String {
-    type Figure = (&'static str, Unit, fn(&ReportedRun) -> Option<f64>);
-    fn latency_ns(
-        run: &ReportedRun,
-        select: fn(&urd_tools::report::Latency) -> u64,
-    ) -> Option<f64> {
-        if run.report.requests == 0 {
-            return None;
-        }
-        Some(select(&run.report.latency) as f64)
-    }
-    const FIGURES: [Figure; 10] = [
-        ("requests per second", Unit::PerSecond, |run| Some(run.report.requests_per_second)),
-        ("latency, 50 %", Unit::Nanoseconds, |run| latency_ns(run, |latency| latency.p50)),
-        ("90 %", Unit::Nanoseconds, |run| latency_ns(run, |latency| latency.p90)),
-        ("99 %", Unit::Nanoseconds, |run| latency_ns(run, |latency| latency.p99)),
-        ("99.9 %", Unit::Nanoseconds, |run| latency_ns(run, |latency| latency.p99_9)),
-        ("99.99 %", Unit::Nanoseconds, |run| latency_ns(run, |latency| latency.p99_99)),
-        ("slowest", Unit::Nanoseconds, |run| latency_ns(run, |latency| latency.slowest)),
-        ("errors", Unit::Count, |run| Some(run.report.errors as f64)),
-        ("server CPU per request", Unit::Nanoseconds, |run| {
-            Some(run.server_cpu_us_per_request()? * 1e3)
-        }),
-        ("server memory", Unit::Bytes, |run| Some(run.server_memory_peak_bytes()? as f64)),
-    ];
-    let mut rows = String::new();
-    for (name, unit, value_of) in FIGURES {
-        let values: Vec<Option<f64>> = runs.iter().map(|run| value_of(run)).collect();
-        if values.iter().all(Option::is_none) {
-            continue;
-        }
-        rows += &format!("<tr><th scope=\"row\">{name}</th>");
-        for value in &values {
-            let text = value.map_or("–".to_owned(), |value| unit.format_value(value));
-            rows += &format!("<td>{text}</td>");
-        }
-        if let [first, second] = values[..] {
-            let ratio = first.zip(second).filter(|(_, second)| *second > 0.0);
-            let ratio =
-                ratio.map_or("–".to_owned(), |(first, second)| format_ratio(first / second));
-            rows += &format!("<td>{ratio}</td>");
-        }
-        rows += "</tr>\n";
-    }
-    let heads = match runs {
-        [first, second] => {
-            let head = |nth, run: &ReportedRun| {
-                format!("<th scope=\"col\" class=\"run{nth}\">{}</th>", html_escaped(&run.name))
-            };
-            format!(
-                "<thead><tr><td></td>{}{}<th scope=\"col\">ratio</th></tr></thead>",
-                head(0, first),
-                head(1, second)
-            )
-        }
-        _ => String::new(),
+/// Renders the table of throughput, latencies, errors and server load, with the comparison's verdicts
+/// or else the ratio to an earlier run.
+fn render_figures(report: &BenchmarkReport, runs: &[&ReportedRun]) -> String {
+    let mut rows = table::rows(&Vec::from_iter(runs.iter().map(|run| &run.report)));
+    let of_servers = |name: &str, unit, value_of: fn(&ReportedRun) -> Option<f64>| {
+        let values = Vec::from_iter(runs.iter().map(|run| value_of(run)));
+        values.iter().any(Option::is_some).then(|| Row { name: name.into(), unit, values })
     };
-    format!("<table class=\"figures\">{heads}<tbody>\n{rows}</tbody></table>\n")
+    rows.extend(of_servers("server CPU per request", Unit::Nanoseconds, |run| {
+        Some(run.server_cpu_us_per_request()? * 1e3)
+    }));
+    rows.extend(of_servers("server memory", Unit::Bytes, |run| {
+        Some(run.server_memory_peak_bytes()? as f64)
+    }));
+    let render_row = |row: &Row| {
+        let judgement = match (&report.comparison, &row.values[..]) {
+            (Some(comparison), _) => row.judgement(&comparison.metrics).into(),
+            (None, &[Some(first), Some(second)]) if first > 0.0 => {
+                vec![format_ratio(second / first)]
+            }
+            (None, [_, _]) => vec![String::new()],
+            (None, _) => Vec::new(),
+        };
+        let cells = Vec::from_iter(row.cells().chain(judgement)).join("</td><td>");
+        format!("<tr><th scope=\"row\">{}</th><td>{cells}</td></tr>\n", html_escaped(&row.name))
+    };
+    let mut heads = String::new();
+    if runs.len() > 1 {
+        let name = |(nth, run): (usize, &&ReportedRun)| {
+            format!("<th scope=\"col\" class=\"run{nth}\">{}</th>", html_escaped(&run.name))
+        };
+        let further =
+            if report.comparison.is_some() { &JUDGEMENT_HEADINGS[..] } else { &["ratio"] };
+        let further = further.iter().map(|heading| format!("<th scope=\"col\">{heading}</th>"));
+        let cells = String::from_iter(runs.iter().enumerate().map(name).chain(further));
+        heads = format!("<thead><tr><td></td>{cells}</tr></thead>");
+    }
+    let rows = String::from_iter(rows.iter().map(render_row));
+    format!("<div class=\"figures\"><table>{heads}<tbody>\n{rows}</tbody></table></div>\n")
 }
 
 fn format_ratio(ratio: f64) -> String {
@@ -441,31 +424,17 @@ fn render_setup(runs: &[&ReportedRun]) -> String {
 #[cfg(test)]
 mod tests {
     use super::super::members::ServerUsage;
-    use super::super::timeline::{Latencies, Timeline};
+    use super::super::timeline::Timeline;
+    use super::super::timeline::tests::round;
     use super::*;
     use urd_tools::report::{
-        BenchmarkReport, Latency, RequestKindReport, Second, histogram_pairs, latency_histogram,
+        BenchmarkReport, Latency, RequestKindReport, histogram_pairs, latency_histogram,
     };
 
-    /// A run of `seconds` with a server. Its requests fail in the second second.
+    /// A run of `seconds` with a server and an error.
     fn run(name: &str, seconds: u64) -> ReportedRun {
         let mut histogram = latency_histogram();
-        let mut latencies = Latencies::new();
-        let mut over_time = Vec::new();
-        for second in 0..seconds {
-            for nth in 1..=100 {
-                histogram.saturating_record(nth * 50_000);
-                latencies.record(second as usize, nth * 50_000);
-            }
-            let errors = u64::from(second == 1);
-            over_time.push(Second {
-                second,
-                requests: 100,
-                errors,
-                slowest_ns: 5_000_000,
-                ..Second::default()
-            });
-        }
+        (1..=100).for_each(|nth| histogram.saturating_record_n(nth * 50_000, seconds));
         let latency = Latency::of(&histogram);
         let pairs = histogram_pairs(&histogram);
         let kind = |name: &str| RequestKindReport {
@@ -474,7 +443,7 @@ mod tests {
             histogram: pairs.clone(),
             ..RequestKindReport::default()
         };
-        let timeline = Timeline::new(&over_time, latencies, seconds as f64);
+        let (timeline, _) = Timeline::new(&[round(seconds as f64)]);
         let member = ServerUsage {
             endpoint: "a:2379".into(),
             program: "etcd 3.7.1".into(),
@@ -491,7 +460,6 @@ mod tests {
             seconds: seconds as f64,
             requests_per_second: 100.0,
             latency,
-            over_time,
             kinds: vec![kind("put"), kind("event")],
             histogram: pairs,
             ..BenchmarkReport::default()
@@ -500,14 +468,14 @@ mod tests {
     }
 
     fn page_of(runs: &[&ReportedRun]) -> String {
-        render_page(&runs[0].report, runs).unwrap()
+        let report = &runs[runs.len() - 1].report;
+        render_page(&super::super::header::headline(report, false), report, runs).unwrap()
     }
 
     #[test]
     fn page_needs_nothing_else() {
         let page = page_of(&[&run("a", 3)]);
-        for part in ["100 requests per second", "etcd 3.7.1", "Server CPU", "Throughput", "99.9 %"]
-        {
+        for part in ["100 requests per second", "etcd 3.7.1", "Server CPU", "Throughput", "p99.9"] {
             assert!(page.contains(part), "{part}: {page}");
         }
         for part in ["http://", "https://", "src=", "href=", "@import", "url(", "<b>refused", "NaN"]
@@ -520,15 +488,11 @@ mod tests {
     #[test]
     fn two_runs_have_their_ratio() {
         let first = run("urd", 3);
-        let second = run("etcd", 6);
-        let page = page_of(&[&first, &second]);
+        let earlier = ReportedRun { is_base: true, ..run("etcd", 6) };
+        let page = page_of(&[&earlier, &first]);
         assert!(page.contains("<td>100</td><td>100</td><td>1.00 ×</td>"), "{page}");
         assert!(page.contains("Latency of urd") && page.contains("Latency of etcd"));
-        assert_eq!(
-            ReportedRun::from_html(&page).unwrap().timeline,
-            first.timeline,
-            "the new run is the first"
-        );
+        assert_eq!(ReportedRun::from_html(&page).unwrap().timeline, first.timeline,);
     }
 
     #[test]
@@ -536,6 +500,13 @@ mod tests {
         assert!(page_of(&[&run("hour", 3600)]).len() < 1_000_000);
         let nothing = ReportedRun { name: "nothing".into(), ..ReportedRun::default() };
         let page = page_of(&[&nothing]);
-        assert!(page.contains("No successful request") && !page.contains("NaN"), "{page}");
+        assert!(!page.contains("NaN"), "{page}");
+    }
+
+    #[test]
+    fn a_missed_limit_is_the_headline() {
+        let mut run = run("a", 1);
+        run.report.failures = vec!["--fail-if 'p99>1ms'".into(), "more".into()];
+        assert!(page_of(&[&run]).contains("<header>\n<h1 class=\"failed\">Failed: --fail-if"));
     }
 }

@@ -158,7 +158,7 @@ impl Plot {
 }
 
 /// Escapes `text` for use in HTML content or in a double-quoted attribute.
-pub(super) fn html_escaped(text: &str) -> String {
+pub(crate) fn html_escaped(text: &str) -> String {
     let text = text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;");
     text.replace('"', "&quot;")
 }

@@ -57,8 +57,8 @@ fn command_line_without_secrets(words: impl Iterator<Item = String>) -> String {
 /// The value of `flag`, with any password replaced by `***`.
 fn without_secret(flag: &str, value: &str) -> String {
     match value.split_once(':') {
-        _ if flag == "--password" => "***".into(),
-        Some((name, _)) if flag == "--user" => format!("{name}:***"),
+        _ if ["--password", "--against-password"].contains(&flag) => "***".into(),
+        Some((name, _)) if ["--user", "--against-user"].contains(&flag) => format!("{name}:***"),
         _ => value.into(),
     }
 }
@@ -101,6 +101,8 @@ mod tests {
     fn command_lines_have_no_passwords() {
         let words = ["/a/benchmark", "--user=root:secret", "--password=secret", "put"];
         assert_eq!(shown(&words), "benchmark --user=root:*** --password=*** put");
+        let words = ["benchmark", "--against-user=a:secret", "--against-password", "secret"];
+        assert_eq!(shown(&words), "benchmark --against-user=a:*** --against-password ***");
         let words = ["benchmark", "--user", "root:secret", "--password", "secret", "range", "a b"];
         assert_eq!(shown(&words), "benchmark --user root:*** --password *** range 'a b'");
     }

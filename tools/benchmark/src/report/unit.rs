@@ -1,7 +1,7 @@
-//! Formats numbers for the HTML report. `page.js` formats them in the same way.
+//! Formats numbers for tables and plots. `page.js` formats them in the same way.
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Unit {
+pub(crate) enum Unit {
     PerSecond,
     Count,
     Nanoseconds,
@@ -26,7 +26,7 @@ impl Unit {
 
     /// Formats `value` for the report, with at least three digits. Times and sizes get a fitting
     /// unit, as in `1.23 ms`.
-    pub(super) fn format_value(self, value: f64) -> String {
+    pub(crate) fn format_value(self, value: f64) -> String {
         self.format_scaled(value, with_three_digits)
     }
 

@@ -5,7 +5,6 @@ mod watches;
 
 use super::*;
 use bytes::Bytes;
-use clap::Parser;
 use h2::server::SendResponse;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -155,11 +154,15 @@ fn benchmark(server: &Server, line: &str) -> Result<BenchmarkReport, String> {
 
 fn benchmark_all(servers: &[&Server], line: &str) -> Result<BenchmarkReport, String> {
     let endpoints: Vec<String> = servers.iter().map(|server| server.address.to_string()).collect();
-    let line = format!("benchmark --endpoints={} {line}", endpoints.join(","));
-    let cli = Cli::try_parse_from(line.split_whitespace()).unwrap();
-    let endpoints = cli.checked_endpoints().unwrap();
-    run(&cli, &endpoints, &endpoints, crate::cli::new_scenario(&cli).unwrap())
-        .map(|finished| finished.report)
+    run_line(&format!("--endpoints={} {line}", endpoints.join(",")))
+}
+
+fn run_line(line: &str) -> Result<BenchmarkReport, String> {
+    let cli = cli::parsed(line);
+    let (pace, endpoints) = (&cli.pace(), &cli.common.access.parse_endpoints().unwrap());
+    let plan =
+        RunPlan { pace, first_number: 0, endpoints, members: endpoints, shared: &Arc::default() };
+    run(&cli, &plan).map(|finished| finished.report)
 }
 
 #[test]
@@ -172,7 +175,7 @@ fn every_request_is_counted() {
     assert_eq!(report.latency_histogram().len(), 2000);
     assert_eq!(report.over_time.iter().map(|second| second.requests).sum::<u64>(), 2000);
     assert!(report.bytes_sent > 2000 * 100 && report.cpu_seconds > 0.0);
-    assert!(report.kinds.is_empty(), "the totals are those of the only kind");
+    assert_eq!(report.of_kind("put").latency, report.latency);
 }
 
 #[test]
@@ -230,12 +233,15 @@ fn run_ends_if_the_server_does_not_return() {
 }
 
 #[test]
-fn connections_are_distributed_over_all_endpoints() {
+fn requests_take_turns_over_all_endpoints() {
     let servers = [0; 3].map(|_| Server::start(Behaviour::default()));
     let servers = servers.each_ref();
+    for flags in ["", "--conns=4 --clients=5 --threads=2"] {
+        benchmark_all(&servers, &format!("{flags} put --total=300")).unwrap();
+    }
     let report = benchmark_all(&servers, "--conns=6 --clients=6 put --total=600").unwrap();
-    assert_eq!((report.requests, report.endpoints.len()), (600, 3));
-    assert!(servers.iter().all(|server| server.calls() > 0));
+    assert_eq!((report.requests, report.endpoints.len(), report.conns), (600, 3, 6));
+    assert_eq!(servers.map(Server::calls), [400; 3]);
     assert_eq!(report.failover, None, "not asked for");
 }
 

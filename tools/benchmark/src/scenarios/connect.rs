@@ -22,17 +22,12 @@ pub(crate) struct ConnectArgs {
 }
 
 impl RequestScenario for ConnectArgs {
-    fn kind(&self, _: u64) -> &'static str {
+    fn kind(&self) -> &'static str {
         "connection"
     }
 
-    async fn send(
-        &self,
-        thread: &ScenarioThread,
-        client: &LoadClient,
-        _: u64,
-    ) -> Result<Instant, String> {
-        let mut dial = thread.dial(client).clone();
+    async fn send(&self, thread: &ScenarioThread, client: &LoadClient) -> Result<Instant, String> {
+        let mut dial = thread.connections.dial(client.slot);
         if !self.resume {
             dial.encryption = dial.encryption.map(|tls| tls.without_resumption());
         }

@@ -17,7 +17,8 @@ use urd_proto::keys::prefix_end;
 use urd_tools::runtime::{self, Timer};
 
 use super::events::{EventStream, ReceivedEvent};
-use super::lease_keepalive::{ClientLeases, grant_lease};
+use super::lease_keepalive::Renewals;
+use super::leases::{KIND_GRANT, grant_lease};
 use super::messages::put;
 use super::preparation::{clear, key_number, run_key};
 use super::thread::{LoadClient, Method, ScenarioThread};
@@ -26,7 +27,6 @@ use super::{Scenario, ScenarioFuture};
 use crate::args::Amount;
 use crate::schedule::ScheduledRequest;
 
-const PREFIX: &str = "benchmark-discovery/";
 /// The server's clock may run slightly faster than ours.
 const TTL_SHARE_MIN: f64 = 0.99;
 
@@ -46,13 +46,15 @@ pub(crate) struct DiscoveryArgs {
 
 pub(crate) struct Discovery {
     args: DiscoveryArgs,
+    prefix: &'static str,
     registered: AtomicU64,
     finished_threads: AtomicUsize,
 }
 
 impl Discovery {
-    pub(crate) fn new(args: &DiscoveryArgs) -> Discovery {
+    pub(crate) fn new(args: &DiscoveryArgs, prefix: &'static str) -> Discovery {
         Discovery {
+            prefix,
             args: args.clone(),
             registered: AtomicU64::new(0),
             finished_threads: AtomicUsize::new(0),
@@ -65,11 +67,12 @@ impl Discovery {
 
     async fn open_watchers(&self, thread: &ScenarioThread) -> Result<Vec<EventStream>, String> {
         let request = WatchCreateRequest {
-            key: PREFIX.into(),
-            range_end: prefix_end(PREFIX.as_bytes()),
-            start_revision: clear(thread, PREFIX).await? + 1,
+            key: self.prefix.into(),
+            range_end: prefix_end(self.prefix.as_bytes()),
+            start_revision: clear(thread, self.prefix).await? + 1,
             ..WatchCreateRequest::default()
         };
+        thread.log_in_again().await?;
         let mut streams = Vec::new();
         for nth in 0..self.args.watchers as usize {
             let mut stream = EventStream::open(&thread.channel(nth));
@@ -83,14 +86,16 @@ impl Discovery {
         &self,
         thread: &ScenarioThread,
         client: &LoadClient,
-        renewer: &ClientLeases,
+        renewals: &Renewals,
         number: u64,
     ) -> Result<Instant, String> {
-        let lease = grant_lease(thread, client, self.args.ttl.into()).await?;
+        let lease = grant_lease(thread, &client.channel, self.args.ttl.into()).await?;
         let renewed_ns = thread.schedule.now_ns();
-        renewer.renew(lease).await?;
-        let request =
-            PutRequest { lease, ..put(run_key(PREFIX, 0, number), renewed_ns.to_string().into()) };
+        renewals.renew(thread, client, lease).await?;
+        let request = PutRequest {
+            lease,
+            ..put(run_key(self.prefix, 0, number), renewed_ns.to_string().into())
+        };
         let (_, at): (PutResponse, _) = thread.call(&client.channel, Method::Put, &request).await?;
         self.registered.fetch_add(1, SeqCst);
         Ok(at)
@@ -160,15 +165,15 @@ impl Discovery {
 }
 
 impl Scenario for Discovery {
+    fn kinds(&self) -> Vec<&'static str> {
+        vec!["register", "discovered", "expired", KIND_GRANT]
+    }
+
     fn run(self: Arc<Self>, thread: Rc<ScenarioThread>) -> ScenarioFuture {
         Box::pin(async move {
             let streams =
                 if thread.index == 0 { self.open_watchers(&thread).await? } else { Vec::new() };
-            let renewers: Vec<_> = thread
-                .clients()
-                .iter()
-                .map(|client| ClientLeases::new(client, Vec::new()))
-                .collect();
+            let renewals = Renewals::new(&thread);
             thread.begin_load()?;
             let spawn_watcher = |stream| {
                 let (this, thread, expiries) =
@@ -189,8 +194,7 @@ impl Scenario for Discovery {
                     async move |thread: &ScenarioThread,
                                 client: &LoadClient,
                                 request: ScheduledRequest| {
-                        let renewer = &renewers[client.index_in_thread];
-                        ("register", this.register(thread, client, renewer, request.number).await)
+                        ("register", this.register(thread, client, &renewals, request.number).await)
                     },
                 )
                 .await;

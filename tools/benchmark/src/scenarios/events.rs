@@ -4,7 +4,9 @@ use std::collections::VecDeque;
 use std::time::Instant;
 
 use urd_proto::etcdserverpb::watch_request::RequestUnion;
-use urd_proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
+use urd_proto::etcdserverpb::{
+    WatchCancelRequest, WatchCreateRequest, WatchRequest, WatchResponse,
+};
 use urd_proto::mvccpb::{KeyValue, event::EventType};
 use urd_tools::grpc::channel::{CallStream, Channel};
 use urd_tools::grpc::unary::framed;
@@ -16,6 +18,8 @@ pub(super) struct EventStream {
     /// Watchers that were requested, and those of them that the server has confirmed.
     requested: u64,
     confirmed: u64,
+    /// The watchers up to this id are cancelled, so their responses are ignored.
+    cancelled: i64,
     unread: VecDeque<ReceivedEvent>,
 }
 
@@ -30,7 +34,7 @@ pub(super) struct ReceivedEvent {
 impl EventStream {
     pub(super) fn open(channel: &Channel) -> EventStream {
         let stream = channel.open(Method::Watch.path_index());
-        EventStream { stream, requested: 0, confirmed: 0, unread: VecDeque::new() }
+        EventStream { stream, requested: 0, confirmed: 0, cancelled: 0, unread: VecDeque::new() }
     }
 
     /// Requests all `watchers` at once, and waits until the server has confirmed them.
@@ -63,10 +67,28 @@ impl EventStream {
         }
     }
 
+    /// Creates the stream's only watcher, and cancels it after its first event.
+    pub(super) async fn wait_for_one_event(
+        &mut self,
+        thread: &ScenarioThread,
+        watcher: WatchCreateRequest,
+    ) -> Result<(), String> {
+        self.create(thread, [watcher]).await?;
+        self.next(thread).await?;
+        self.unread.clear();
+        self.cancelled = self.requested.cast_signed();
+        let cancel = RequestUnion::CancelRequest(WatchCancelRequest { watch_id: self.cancelled });
+        self.stream.send(&framed(&WatchRequest { request_union: Some(cancel) }));
+        Ok(())
+    }
+
     async fn receive(&mut self, thread: &ScenarioThread) -> Result<(), String> {
         let message = self.stream.next().await.map_err(|error| format!("watch: {error}"))?;
         let message = message.ok_or("watch: the server ended the stream")?;
         let response: WatchResponse = thread.decode(message.bytes, "watch response")?;
+        if (1..=self.cancelled).contains(&response.watch_id) {
+            return Ok(());
+        }
         if response.compact_revision != 0 {
             return Err("watch: the revision to start at has been compacted".into());
         }

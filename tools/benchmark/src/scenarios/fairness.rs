@@ -36,9 +36,6 @@ use urd_tools::runtime::{self, Timer};
 const KIND_PUT_ALONE: &str = "put-alone";
 const KIND_PUT_BESIDE: &str = "put-beside";
 const KIND_LIST: &str = "list";
-/// Prefix of the keys that are listed.
-const PREFIX: &str = "fairness/";
-const PUT_KEY: &str = "fairness-put";
 /// Interval at which the listing clients check whether to begin or stop.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const MEMORY_INTERVAL: Duration = Duration::from_millis(100);
@@ -79,6 +76,9 @@ impl FairnessArgs {
 
 pub(crate) struct Fairness {
     args: FairnessArgs,
+    /// The prefix of the keys that are listed.
+    listed: String,
+    put_key: Bytes,
     value: Bytes,
     listers_may_begin: AtomicBool,
     listers_must_stop: AtomicBool,
@@ -95,9 +95,11 @@ struct ListResults {
 }
 
 impl Fairness {
-    pub(crate) fn new(args: &FairnessArgs, seed: u64) -> Fairness {
+    pub(crate) fn new(args: &FairnessArgs, prefix: &str, seed: u64) -> Fairness {
         Fairness {
             args: args.clone(),
+            listed: format!("{prefix}listed/"),
+            put_key: format!("{prefix}put").into(),
             value: random_letters(seed, args.val_size),
             listers_may_begin: AtomicBool::new(false),
             listers_must_stop: AtomicBool::new(false),
@@ -106,8 +108,8 @@ impl Fairness {
 
     fn list_request(&self) -> RangeRequest {
         RangeRequest {
-            key: PREFIX.into(),
-            range_end: prefix_end(PREFIX.as_bytes()),
+            key: self.listed.clone().into(),
+            range_end: prefix_end(self.listed.as_bytes()),
             serializable: self.args.consistency == Consistency::Serializable,
             ..RangeRequest::default()
         }
@@ -125,8 +127,8 @@ impl Fairness {
         if u64::try_from(found.count) == Ok(self.args.keys) {
             return Ok(());
         }
-        let value = self.value.clone();
-        let put_key = move |nth| put_op(put(format!("{PREFIX}{nth:010}").into(), value.clone()));
+        let (listed, value) = (self.listed.clone(), self.value.clone());
+        let put_key = move |nth| put_op(put(format!("{listed}{nth:010}").into(), value.clone()));
         apply_all(thread, self.args.keys, self.value.len(), put_key).await
     }
 
@@ -174,7 +176,7 @@ impl Fairness {
 
     async fn put(&self, thread: &ScenarioThread, request: ScheduledRequest) {
         let kind = if self.is_in_first_half(&request) { KIND_PUT_ALONE } else { KIND_PUT_BESIDE };
-        let put = put(PUT_KEY.into(), request.number.to_string().into());
+        let put = put(self.put_key.clone(), request.number.to_string().into());
         let _awaited = thread.begin_request(&request);
         let outcome = thread.call::<_, PutResponse>(&thread.channel(0), Method::Put, &put).await;
         match outcome {
@@ -239,6 +241,10 @@ async fn wait_until_set(flag: &AtomicBool) {
 }
 
 impl Scenario for Fairness {
+    fn kinds(&self) -> Vec<&'static str> {
+        vec![KIND_PUT_ALONE, KIND_PUT_BESIDE, KIND_LIST]
+    }
+
     fn run(self: Arc<Self>, thread: Rc<ScenarioThread>) -> ScenarioFuture {
         Box::pin(async move {
             if thread.index > 0 {
@@ -249,7 +255,7 @@ impl Scenario for Fairness {
             self.write_listed_keys(&thread).await?;
             let client = thread.clients().first().ok_or("no client")?;
             let scenario = self.clone();
-            let dial = thread.dial(client).clone();
+            let dial = thread.connections.dial(client.slot);
             let listers = std::thread::spawn(move || executor()?.run(scenario.run_listers(dial)));
             if let Err(error) = thread.begin_load() {
                 return self.finish_listers(listers, &thread).await.and(Err(error));
@@ -282,16 +288,15 @@ impl Scenario for Fairness {
 
 #[cfg(test)]
 mod tests {
-    use super::super::tests::parsed;
     use super::*;
-    use crate::cli::WorkloadArgs;
+    use crate::cli::{WorkloadArgs, parsed};
 
     #[test]
     fn both_halves_have_as_many_puts() {
         let cli = parsed("fairness --half=2s --rate=50");
-        assert_eq!((cli.rate(), cli.total_requests()), (50, Some(200)));
+        assert_eq!((cli.pace().rate, cli.pace().total), (50, Some(200)));
         let WorkloadArgs::Fairness(args) = &cli.workload else { panic!("not fairness") };
-        let fairness = Fairness::new(args, 1);
+        let fairness = Fairness::new(args, "", 1);
         let request = |due_ns| ScheduledRequest { number: 0, due_ns };
         assert!(fairness.is_in_first_half(&request(1_999_999_999)));
         assert!(!fairness.is_in_first_half(&request(2_000_000_000)));

@@ -1,19 +1,22 @@
 //! `gateway`: puts or ranges as JSON over HTTP/1.1, through the server's JSON gateway. Each client
-//! keeps its own connection, without TLS.
+//! keeps its own connection to each endpoint.
 
-use super::thread::{LoadClient, ScenarioThread, with_timeout};
+use super::thread::{LoadClient, PerRoute, ScenarioThread, with_timeout};
 use super::{Scenario, ScenarioFuture};
-use crate::args::{Amount, CommonArgs};
+use crate::args::Amount;
+use crate::schedule::ScheduledRequest;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use clap::{Args, ValueEnum};
-use std::cell::Cell;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 use urd_client::http1::{HttpRequest, HttpSession};
-use urd_tools::grpc::transport::ResolvedAddress;
+use urd_client::tls::MaybeTlsStream;
+use urd_tools::grpc::dial::Dial;
+use urd_tools::grpc::transport::connect_stream;
 use urd_tools::runtime::TcpStream;
+use urd_tools::tls::HTTP_1;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Operation {
@@ -35,21 +38,50 @@ pub(crate) struct GatewayArgs {
     key_space_size: u64,
 }
 
+impl GatewayArgs {
+    pub(crate) fn writes_keys(&self) -> bool {
+        self.operation == Operation::Put
+    }
+}
+
 pub(crate) struct Gateway {
     args: GatewayArgs,
-    timeout: Duration,
+    prefix: &'static str,
     /// The value of all puts, in base64.
     value: String,
 }
 
+struct Connection {
+    dial: Dial,
+    session: HttpSession<MaybeTlsStream<TcpStream>>,
+}
+
+impl Connection {
+    async fn open(thread: &ScenarioThread, client: &LoadClient) -> Result<Connection, String> {
+        let dial = thread.connections.dial(client.slot);
+        let encryption = dial.encryption.clone().map(|it| it.with_protocol(HTTP_1));
+        let connected = async {
+            connect_stream(&dial.address, encryption, dial.timeout)
+                .await
+                .map_err(|error| error.to_string())
+        };
+        let stream = with_timeout(dial.timeout, "a connection for each client", connected).await?;
+        Ok(Connection { dial, session: HttpSession::new(stream) })
+    }
+}
+
 impl Gateway {
-    pub(crate) fn new(args: &GatewayArgs, common: &CommonArgs) -> Gateway {
+    pub(crate) fn new(args: &GatewayArgs, prefix: &'static str) -> Gateway {
         let value = STANDARD.encode(vec![b'v'; args.val_size as usize]);
-        Gateway { args: args.clone(), timeout: common.dial_timeout(), value }
+        Gateway { args: args.clone(), prefix, value }
+    }
+
+    fn kind(&self) -> &'static str {
+        if self.args.writes_keys() { "gateway-put" } else { "gateway-range" }
     }
 
     fn request(&self, number: u64) -> HttpRequest {
-        let key = STANDARD.encode((number % self.args.key_space_size).to_be_bytes());
+        let key = STANDARD.encode(format!("{}{}", self.prefix, number % self.args.key_space_size));
         let (path, body) = match self.args.operation {
             Operation::Put => {
                 ("/v3/kv/put", format!(r#"{{"key":"{key}","value":"{}"}}"#, self.value))
@@ -59,77 +91,59 @@ impl Gateway {
         HttpRequest { body: body.into(), ..HttpRequest::new("POST", path) }
     }
 
-    async fn connect(
-        &self,
-        thread: &ScenarioThread,
-        client: &LoadClient,
-    ) -> Result<HttpSession<TcpStream>, String> {
-        let dial = thread.dial(client);
-        let ResolvedAddress::Tcp(address) = dial.address else {
-            return Err("the gateway is measured over TCP only".into());
-        };
-        if dial.encryption.is_some() {
-            return Err("the gateway is measured without TLS only".into());
-        }
-        let connected =
-            async { TcpStream::connect(address).await.map_err(|error| error.to_string()) };
-        let stream = with_timeout(self.timeout, "a connection for each client", connected).await?;
-        stream.set_nodelay(true).map_err(|error| error.to_string())?;
-        Ok(HttpSession::new(stream))
-    }
-
-    /// Sends the next request of `client`, and returns the time of its response. Any error closes
-    /// the connection, and the next request opens a new one.
+    /// Returns the time of the response. Any error closes the connection, and the next request opens a
+    /// new one.
     async fn send(
         &self,
         thread: &ScenarioThread,
         client: &LoadClient,
-        connection: &Connection,
+        connections: &PerRoute<Box<Connection>>,
+        number: u64,
     ) -> Result<Instant, String> {
-        let mut session = match connection.session.take() {
-            Some(session) => session,
-            None => self.connect(thread, client).await?,
+        let mut connection = match connections.take(client) {
+            Some(connection) => connection,
+            None => Box::new(Box::pin(Connection::open(thread, client)).await?),
         };
-        let key_number = connection.next_key_number.get();
-        connection.next_key_number.set(key_number + 1);
-        // "benchmark" is the Host header. The response may have any size.
-        let request =
-            self.request(key_number).encode("benchmark").map_err(|error| error.to_string())?;
+        let Connection { dial, session } = &mut *connection;
+        let mut request = self.request(number);
+        let token = dial.login.as_ref().and_then(|login| login.token().text);
+        request.headers.extend(token.map(|token| ("Authorization", token.reveal().to_owned())));
+        let host = dial.host_and_port.as_deref().unwrap_or("localhost");
+        let request = request.encode(host).map_err(|error| error.to_string())?;
         let answer = session.send(&request, usize::MAX).await.map_err(|error| error.to_string())?;
         if answer.status != 200 {
             let body = String::from_utf8_lossy(&answer.body);
             return Err(format!("HTTP/1.1 {}: {body}", answer.status));
         }
-        connection.session.set(Some(session));
+        if self.args.operation == Operation::Range {
+            let has_found = answer.body.windows(5).any(|bytes| bytes == br#""kvs""#);
+            thread.measurements.borrow_mut().count_read(has_found);
+        }
+        connections.put_back(client, connection);
         Ok(Instant::now())
     }
 }
 
-struct Connection {
-    /// `None` during a request, and after a failed one.
-    session: Cell<Option<HttpSession<TcpStream>>>,
-    next_key_number: Cell<u64>,
-}
-
 impl Scenario for Gateway {
+    fn kinds(&self) -> Vec<&'static str> {
+        vec![self.kind()]
+    }
+
     fn run(self: Arc<Self>, thread: Rc<ScenarioThread>) -> ScenarioFuture {
         Box::pin(async move {
-            let mut connections = Vec::new();
-            for client in thread.clients() {
-                let session = Cell::new(Some(self.connect(&thread, client).await?));
-                connections.push(Connection { session, next_key_number: Cell::new(client.number) });
+            let connections = PerRoute::new(&thread);
+            for client in thread.clients().iter().flat_map(|client| thread.routes(client)) {
+                connections.put_back(&client, Box::new(Connection::open(&thread, &client).await?));
             }
-            let kind = match self.args.operation {
-                Operation::Put => "gateway-put",
-                Operation::Range => "gateway-range",
-            };
             thread.begin_load()?;
-            thread
-                .run_clients(async move |thread: &ScenarioThread, client: &LoadClient, _| {
-                    let connection = &connections[client.index_in_thread];
-                    (kind, self.send(thread, client, connection).await)
-                })
-                .await;
+            let send = async move |thread: &ScenarioThread,
+                                   client: &LoadClient,
+                                   request: ScheduledRequest| {
+                let attempt =
+                    async || self.send(thread, client, &connections, request.number).await;
+                (self.kind(), thread.with_valid_token(attempt).await)
+            };
+            thread.run_clients(send).await;
             Ok(())
         })
     }

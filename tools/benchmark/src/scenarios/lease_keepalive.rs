@@ -3,7 +3,8 @@
 //! Each client has a stream and a part of the leases, which take turns. The grants are a kind of
 //! their own in the report. One keepalive per client precedes the load and is not in the report.
 
-use super::thread::{LoadClient, Method, ScenarioThread, with_timeout};
+use super::leases::{KIND_GRANT, grant_lease};
+use super::thread::{LoadClient, Method, PerRoute, ScenarioThread, with_timeout};
 use super::{Scenario, ScenarioFuture};
 use crate::args::{Amount, CommonArgs};
 use crate::generate::even_share;
@@ -11,14 +12,12 @@ use crate::start::try_join;
 use bytes::Bytes;
 use clap::Args;
 use prost::Message;
-use std::cell::{Cell, RefCell};
+use std::cell::Cell;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use urd_proto::etcdserverpb::{
-    LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
-};
-use urd_tools::grpc::channel::{CallStream, Channel};
+use urd_proto::etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse};
+use urd_tools::grpc::channel::CallStream;
 use urd_tools::grpc::unary::framed;
 use urd_tools::runtime;
 
@@ -43,12 +42,13 @@ pub(crate) struct LeaseKeepalive {
     timeout: Duration,
 }
 
-pub(super) struct ClientLeases {
+struct ClientLeases {
     leases: Vec<i64>,
     keepalives_sent: Cell<usize>,
-    channel: Rc<Channel>,
-    stream: RefCell<Rc<CallStream>>,
 }
+
+/// The streams on which a thread's clients renew leases.
+pub(super) struct Renewals(PerRoute<CallStream>);
 
 impl LeaseKeepalive {
     pub(crate) fn new(args: &LeaseKeepaliveArgs, common: &CommonArgs) -> Result<Self, String> {
@@ -60,77 +60,53 @@ impl LeaseKeepalive {
         Ok(LeaseKeepalive { leases, clients, ttl: args.ttl, timeout: common.dial_timeout() })
     }
 
-    /// Grants the client's share of the leases, and opens the stream on which it renews them.
+    /// Grants the client's share of the leases, and opens the streams on which it renews them.
     async fn prepare_client(
         &self,
         thread: &ScenarioThread,
         client: &LoadClient,
+        renewals: &Renewals,
     ) -> Result<ClientLeases, String> {
         let mut leases = Vec::new();
         for _ in 0..even_share(self.leases, self.clients, client.number) {
-            leases.push(grant_lease(thread, client, self.ttl).await?);
+            leases.push(grant_lease(thread, &client.channel, self.ttl).await?);
         }
-        let client_leases = ClientLeases::new(client, leases);
-        // Test the client's stream with one keepalive and a timeout: a stream beyond the server's
-        // stream limit would hang.
-        with_timeout(
-            self.timeout,
-            "a stream for each client",
-            client_leases.renew(client_leases.leases[0]),
-        )
-        .await?;
-        Ok(client_leases)
+        // Test each stream with one keepalive and a timeout: a stream beyond the server's stream limit
+        // would hang.
+        for client in thread.routes(client) {
+            let renewal = renewals.renew(thread, &client, leases[0]);
+            with_timeout(self.timeout, "a stream for each client", renewal).await?;
+        }
+        Ok(ClientLeases { leases, keepalives_sent: Cell::new(0) })
     }
-}
-
-/// Grants a lease, records the latency, and returns its id, which the server chooses.
-pub(super) async fn grant_lease(
-    thread: &ScenarioThread,
-    client: &LoadClient,
-    ttl_seconds: i64,
-) -> Result<i64, String> {
-    let begin = Instant::now();
-    let request = LeaseGrantRequest { ttl: ttl_seconds, id: 0 };
-    let granted = thread.call(&client.channel, Method::LeaseGrant, &request).await;
-    let (response, _): (LeaseGrantResponse, _) =
-        granted.map_err(|error| format!("granting a lease: {error}"))?;
-    if !response.error.is_empty() {
-        return Err(format!("granting a lease: {}", response.error));
-    }
-    thread.record_latency("lease-grant", begin, Instant::now());
-    Ok(response.id)
-}
-
-fn open_keepalive_stream(channel: &Channel) -> CallStream {
-    channel.open(Method::LeaseKeepAlive.path_index())
 }
 
 impl ClientLeases {
-    pub(super) fn new(client: &LoadClient, leases: Vec<i64>) -> ClientLeases {
-        let channel = client.channel.clone();
-        let stream = RefCell::new(Rc::new(open_keepalive_stream(&channel)));
-        ClientLeases { leases, keepalives_sent: Cell::new(0), channel, stream }
+    fn next(&self) -> i64 {
+        let sent = self.keepalives_sent.replace(self.keepalives_sent.get() + 1);
+        self.leases[sent % self.leases.len()]
+    }
+}
+
+impl Renewals {
+    pub(super) fn new(thread: &ScenarioThread) -> Renewals {
+        Renewals(PerRoute::new(thread))
     }
 
-    /// Renews one of this client's leases, round robin. Returns the arrival time of the response.
-    async fn renew_next_lease(&self) -> Result<Instant, String> {
-        let lease = self.leases[self.keepalives_sent.get() % self.leases.len()];
-        self.keepalives_sent.update(|keepalives_sent| keepalives_sent + 1);
-        self.renew(lease).await
+    /// Returns the arrival time of the response.
+    pub(super) async fn renew(
+        &self,
+        thread: &ScenarioThread,
+        client: &LoadClient,
+        lease: i64,
+    ) -> Result<Instant, String> {
+        thread.with_valid_token(async || self.send_keepalive(client, lease).await).await
     }
 
-    pub(super) async fn renew(&self, lease: i64) -> Result<Instant, String> {
-        let renewed = self.send_keepalive(lease).await;
-        if renewed.is_err() {
-            // Open a new stream after an error, so that a delayed response is not matched with the
-            // next keepalive.
-            self.stream.replace(Rc::new(open_keepalive_stream(&self.channel)));
-        }
-        renewed
-    }
-
-    async fn send_keepalive(&self, lease: i64) -> Result<Instant, String> {
-        let stream = self.stream.borrow().clone();
+    /// An error drops the stream, so that a delayed response is not matched with the next keepalive.
+    async fn send_keepalive(&self, client: &LoadClient, lease: i64) -> Result<Instant, String> {
+        let open = || client.channel.open(Method::LeaseKeepAlive.path_index());
+        let stream = self.0.take(client).unwrap_or_else(open);
         stream.send(&framed(&LeaseKeepAliveRequest { id: lease }));
         let message = stream.next().await.map_err(|error| error.to_string())?;
         let message = message.ok_or("the server ended the stream")?;
@@ -139,6 +115,7 @@ impl ClientLeases {
         if response.id != lease {
             return Err("another lease was kept alive than was asked for".into());
         }
+        self.0.put_back(client, stream);
         if response.ttl <= 0 {
             return Err("the lease had expired".into());
         }
@@ -147,19 +124,28 @@ impl ClientLeases {
 }
 
 impl Scenario for LeaseKeepalive {
+    fn kinds(&self) -> Vec<&'static str> {
+        vec!["keepalive", KIND_GRANT]
+    }
+
     fn run(self: Arc<Self>, thread: Rc<ScenarioThread>) -> ScenarioFuture {
         Box::pin(async move {
+            let renewals = Rc::new(Renewals::new(&thread));
             let spawn_preparation = |client: &LoadClient| {
+                let renewals = renewals.clone();
                 let this = self.clone();
                 let thread = thread.clone();
                 let client = client.clone();
-                runtime::spawn_local(async move { this.prepare_client(&thread, &client).await })
+                runtime::spawn_local(async move {
+                    this.prepare_client(&thread, &client, &renewals).await
+                })
             };
             let leases_by_client = try_join(thread.clients().iter().map(spawn_preparation)).await?;
             thread.begin_load()?;
             thread
-                .run_clients(async move |_: &ScenarioThread, client: &LoadClient, _| {
-                    ("keepalive", leases_by_client[client.index_in_thread].renew_next_lease().await)
+                .run_clients(async move |thread: &ScenarioThread, client: &LoadClient, _| {
+                    let lease = leases_by_client[client.index_in_thread].next();
+                    ("keepalive", renewals.renew(thread, client, lease).await)
                 })
                 .await;
             Ok(())
@@ -169,9 +155,8 @@ impl Scenario for LeaseKeepalive {
 
 #[cfg(test)]
 mod tests {
-    use super::super::tests::parsed;
     use super::*;
-    use crate::cli::WorkloadArgs;
+    use crate::cli::{WorkloadArgs, parsed};
 
     /// The number of leases of each client.
     fn leases(line: &str) -> Result<Vec<u64>, String> {

@@ -6,22 +6,16 @@ use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::time::Instant;
 
 use clap::Args;
-use urd_proto::etcdserverpb::{LeaseRevokeRequest, LeaseRevokeResponse, RangeResponse};
-use urd_proto::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
+use urd_proto::etcdserverpb::RangeResponse;
+use urd_proto::v3lockpb::{UnlockRequest, UnlockResponse};
 
-use super::lease_keepalive::grant_lease;
+use super::leases::{KIND_GRANT, Sessions};
 use super::messages::get;
+use super::mutex::lock_by_service;
 use super::preparation::clear_and_add_past_keys;
 use super::thread::{LoadClient, Method, ScenarioThread};
 use super::{Scenario, ScenarioFuture};
 use crate::args::Amount;
-
-const NAME: &str = "benchmark-lock";
-/// The Lock service keeps its keys here.
-const PREFIX: &str = "benchmark-lock/";
-/// Longer than a run, so that the leases need no renewals. The next run deletes the keys of one that
-/// was killed.
-const LEASE_SECONDS: i64 = 7 * 24 * 3600;
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct LockArgs {
@@ -33,14 +27,15 @@ pub(crate) struct LockArgs {
 }
 
 pub(crate) struct Lock {
+    prefix: &'static str,
     past_holders: u64,
     /// The clients that have been granted the lock, and have not begun to release it.
     holders: AtomicU64,
 }
 
 impl Lock {
-    pub(crate) fn new(args: &LockArgs) -> Lock {
-        Lock { past_holders: args.past_holders, holders: AtomicU64::new(0) }
+    pub(crate) fn new(args: &LockArgs, prefix: &'static str) -> Lock {
+        Lock { prefix, past_holders: args.past_holders, holders: AtomicU64::new(0) }
     }
 
     async fn hold(
@@ -49,9 +44,7 @@ impl Lock {
         client: &LoadClient,
         lease: i64,
     ) -> Result<Instant, String> {
-        let request = LockRequest { name: NAME.into(), lease };
-        let (LockResponse { key, .. }, _) =
-            thread.call(&client.channel, Method::Lock, &request).await?;
+        let key = lock_by_service(thread, &client.channel, self.prefix, lease).await?;
         let other_holders = self.holders.fetch_add(1, SeqCst);
         let read = thread
             .call::<_, RangeResponse>(&client.channel, Method::Range, &get(key.clone()))
@@ -68,35 +61,24 @@ impl Lock {
 }
 
 impl Scenario for Lock {
+    fn kinds(&self) -> Vec<&'static str> {
+        vec!["lock", KIND_GRANT]
+    }
+
     fn run(self: Arc<Self>, thread: Rc<ScenarioThread>) -> ScenarioFuture {
         Box::pin(async move {
             if thread.index == 0 {
-                clear_and_add_past_keys(&thread, PREFIX, self.past_holders).await?;
+                clear_and_add_past_keys(&thread, self.prefix, self.past_holders).await?;
             }
-            let mut leases = Vec::new();
-            for client in thread.clients() {
-                leases.push(grant_lease(&thread, client, LEASE_SECONDS).await?);
-            }
+            let sessions = Rc::new(Sessions::open(&thread).await?);
             thread.begin_load()?;
-            let of_clients = leases.clone();
+            let of_clients = sessions.clone();
             thread
                 .run_clients(async move |thread: &ScenarioThread, client: &LoadClient, _| {
-                    ("lock", self.hold(thread, client, of_clients[client.index_in_thread]).await)
+                    ("lock", self.hold(thread, client, of_clients.of(client)).await)
                 })
                 .await;
-            for id in leases {
-                let request = LeaseRevokeRequest { id };
-                let revoked = thread
-                    .call::<_, LeaseRevokeResponse>(
-                        &thread.channel(0),
-                        Method::LeaseRevoke,
-                        &request,
-                    )
-                    .await;
-                if let Err(error) = revoked {
-                    thread.record_error("lease-revoke", error);
-                }
-            }
+            sessions.close(&thread).await;
             Ok(())
         })
     }

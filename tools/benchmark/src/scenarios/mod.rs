@@ -3,25 +3,27 @@
 //! A scenario checks its flags when it is created. Then it runs once on every thread, with that
 //! thread's [`ScenarioThread`]. The scenario holds the state that threads share.
 
+mod compaction;
 pub(crate) mod connect;
+mod connections;
 pub(crate) mod discovery;
-pub(crate) mod documents;
 mod events;
 pub(crate) mod fairness;
 pub(crate) mod gateway;
 pub(crate) mod kubernetes;
+pub(crate) mod leader;
 pub(crate) mod lease_keepalive;
+mod leases;
+pub(crate) mod load;
 pub(crate) mod lock;
 mod messages;
+mod mutex;
 mod preparation;
 pub(crate) mod queue;
 pub(crate) mod range;
 mod server_memory;
 pub(crate) mod stm;
 pub(crate) mod thread;
-pub(crate) mod txn_mixed;
-pub(crate) mod txn_put;
-pub(crate) mod unary;
 pub(crate) mod watch;
 pub(crate) mod watch_get;
 pub(crate) mod watch_latency;
@@ -38,6 +40,9 @@ use thread::{LoadClient, ScenarioThread};
 pub(crate) type ScenarioFuture = Pin<Box<dyn Future<Output = Result<(), String>>>>;
 
 pub(crate) trait Scenario: Send + Sync {
+    /// The names under which the report may have latencies.
+    fn kinds(&self) -> Vec<&'static str>;
+
     /// Prepares this thread's part of the scenario, calls [`ScenarioThread::begin_load`], and runs
     /// the load.
     ///
@@ -48,39 +53,26 @@ pub(crate) trait Scenario: Send + Sync {
 
 /// A scenario without preparation: its clients only send requests.
 pub(crate) trait RequestScenario: Send + Sync + 'static {
-    /// The name under which the report counts request `number`, such as `txn-put`.
-    fn kind(&self, number: u64) -> &'static str;
+    fn kind(&self) -> &'static str;
 
-    /// Sends request `number`. Returns the time of the response.
-    async fn send(
-        &self,
-        thread: &ScenarioThread,
-        client: &LoadClient,
-        number: u64,
-    ) -> Result<Instant, String>;
+    /// Returns the time of the response.
+    async fn send(&self, thread: &ScenarioThread, client: &LoadClient) -> Result<Instant, String>;
 }
 
 impl<R: RequestScenario> Scenario for R {
+    fn kinds(&self) -> Vec<&'static str> {
+        vec![self.kind()]
+    }
+
     fn run(self: Arc<Self>, thread: Rc<ScenarioThread>) -> ScenarioFuture {
         Box::pin(async move {
             thread.begin_load()?;
             thread
-                .run_clients(async move |thread: &ScenarioThread, client: &LoadClient, request| {
-                    (self.kind(request.number), self.send(thread, client, request.number).await)
+                .run_clients(async move |thread: &ScenarioThread, client: &LoadClient, _| {
+                    (self.kind(), self.send(thread, client).await)
                 })
                 .await;
             Ok(())
         })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use crate::cli::Cli;
-    use clap::Parser;
-
-    /// Parses the valid command line `benchmark LINE`.
-    pub(super) fn parsed(line: &str) -> Cli {
-        Cli::try_parse_from(format!("benchmark {line}").split_whitespace()).unwrap()
     }
 }

@@ -18,8 +18,6 @@ use super::{Scenario, ScenarioFuture};
 use crate::args::Amount;
 use crate::schedule::ScheduledRequest;
 
-const PREFIX: &str = "benchmark-queue/";
-
 #[derive(Clone, Debug, Args)]
 pub(crate) struct QueueArgs {
     #[command(flatten)]
@@ -30,6 +28,7 @@ pub(crate) struct QueueArgs {
 }
 
 pub(crate) struct Queue {
+    prefix: &'static str,
     past_items: u64,
     /// The revision that the keys of this run are named after.
     revision: OnceLock<i64>,
@@ -38,8 +37,9 @@ pub(crate) struct Queue {
 }
 
 impl Queue {
-    pub(crate) fn new(args: &QueueArgs) -> Queue {
+    pub(crate) fn new(args: &QueueArgs, prefix: &'static str) -> Queue {
         Queue {
+            prefix,
             past_items: args.past_items,
             revision: OnceLock::new(),
             unclaimed: Mutex::default(),
@@ -58,9 +58,9 @@ impl Queue {
     ) -> Result<Instant, String> {
         let revision = *self.revision.get().expect("invariant: it is set before the load");
         self.unclaimed().insert(number);
-        let item = put(run_key(PREFIX, revision, number), "work".into());
+        let item = put(run_key(self.prefix, revision, number), "work".into());
         let _: (PutResponse, _) = thread.call(&client.channel, Method::Put, &item).await?;
-        let first = RangeRequest { limit: 1, ..prefix_range(PREFIX) };
+        let first = RangeRequest { limit: 1, ..prefix_range(self.prefix) };
         loop {
             let (found, _): (RangeResponse, _) =
                 thread.call(&client.channel, Method::Range, &first).await?;
@@ -86,10 +86,15 @@ impl Queue {
 }
 
 impl Scenario for Queue {
+    fn kinds(&self) -> Vec<&'static str> {
+        vec!["item"]
+    }
+
     fn run(self: Arc<Self>, thread: Rc<ScenarioThread>) -> ScenarioFuture {
         Box::pin(async move {
             if thread.index == 0 {
-                let revision = clear_and_add_past_keys(&thread, PREFIX, self.past_items).await?;
+                let revision =
+                    clear_and_add_past_keys(&thread, self.prefix, self.past_items).await?;
                 self.revision.get_or_init(|| revision);
             }
             thread.begin_load()?;

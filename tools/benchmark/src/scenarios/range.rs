@@ -2,8 +2,6 @@
 
 use super::RequestScenario;
 use super::thread::{LoadClient, Method, ScenarioThread};
-use crate::args::RangeArgs;
-use crate::workload::range_request;
 use bytes::Bytes;
 use std::fmt;
 use std::time::Instant;
@@ -16,13 +14,15 @@ use urd_tools::grpc::unary::framed;
 const UNIMPLEMENTED: Code = Code(12);
 
 pub(crate) struct Range {
-    request: RangeRequest,
-    stream: bool,
+    pub(crate) request: RangeRequest,
+    pub(crate) stream: bool,
 }
 
 /// Totals of reading a whole range, in pages or as a stream.
 pub(super) struct RangeTotals {
     pub(super) keys: u64,
+    /// The field `count` of the last part.
+    count: i64,
     /// Number of pages or `RangeStream` chunks in which the range has arrived.
     pub(super) parts: u64,
     pub(super) revision: i64,
@@ -51,29 +51,19 @@ impl fmt::Display for RangeError {
     }
 }
 
-impl Range {
-    pub(crate) fn new(args: &RangeArgs) -> Range {
-        Range { request: range_request(args), stream: args.stream }
-    }
-}
-
 impl RequestScenario for Range {
-    fn kind(&self, _: u64) -> &'static str {
+    fn kind(&self) -> &'static str {
         if self.stream { "range-stream" } else { "range-pages" }
     }
 
-    async fn send(
-        &self,
-        thread: &ScenarioThread,
-        client: &LoadClient,
-        _: u64,
-    ) -> Result<Instant, String> {
+    async fn send(&self, thread: &ScenarioThread, client: &LoadClient) -> Result<Instant, String> {
         let (counter, outcome) = if self.stream {
             ("chunks", read_stream(thread, &client.channel, &self.request, &mut drop).await)
         } else {
             ("pages", read_pages(thread, &client.channel, &self.request, &mut drop).await)
         };
         let totals = outcome.map_err(|error| error.to_string())?;
+        thread.measurements.borrow_mut().count_read(totals.keys > 0 || totals.count > 0);
         thread.add_to_counter("keys", totals.keys);
         thread.add_to_counter(counter, totals.parts);
         Ok(totals.finished_at)
@@ -111,6 +101,7 @@ pub(super) async fn read_pages(
             None => {
                 return Ok(RangeTotals {
                     keys,
+                    count: page.count,
                     parts,
                     revision: request.revision,
                     finished_at: at,
@@ -134,7 +125,8 @@ pub(super) async fn read_stream(
 ) -> Result<RangeTotals, RangeError> {
     let _awaited = thread.begin_call();
     let stream = channel.stream(Method::RangeStream.path_index(), framed(request));
-    let mut totals = RangeTotals { keys: 0, parts: 0, revision: 0, finished_at: Instant::now() };
+    let mut totals =
+        RangeTotals { keys: 0, count: 0, parts: 0, revision: 0, finished_at: Instant::now() };
     loop {
         let message = match stream.next().await {
             Ok(Some(message)) => message,
@@ -148,6 +140,7 @@ pub(super) async fn read_stream(
             thread.decode(message.bytes, "response").map_err(RangeError::Failed)?;
         let part = chunk.range_response.unwrap_or_default();
         totals.keys += part.kvs.len() as u64;
+        totals.count = part.count;
         totals.parts += 1;
         // Take the revision from the last chunk, the only one with a header.
         totals.revision = part.header.map_or(totals.revision, |header| header.revision);
@@ -170,24 +163,10 @@ fn range_stream_error(error: CallError) -> RangeError {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cli::Cli;
-    use clap::Parser;
 
     #[test]
     fn next_page_begins_after_the_last_key() {
         assert_eq!(key_after(b"a"), &b"a\0"[..]);
         assert_eq!(key_after(b"a\xff"), &b"a\xff\0"[..]);
-    }
-
-    #[test]
-    fn contradicting_flags_are_refused() {
-        for line in
-            ["benchmark range a --paginate", "benchmark range a --paginate --limit=3 --stream"]
-        {
-            assert!(Cli::try_parse_from(line.split_whitespace()).is_err(), "{line}");
-        }
-        assert!(
-            Cli::try_parse_from(["benchmark", "range", "a", "--paginate", "--limit=3"]).is_ok()
-        );
     }
 }

@@ -12,20 +12,30 @@
 //!
 //! At `s` and `ss` a failed transaction reads the keys for the next attempt.
 //!
-//! etcd's lockers (`--stm-locker=lock-client`, `lock-rpc`) are not supported.
+//! With another `--stm-locker`, each transaction also holds a lock that all clients share.
 
-use super::RequestScenario;
+use super::events::EventStream;
+use super::leases::{KIND_GRANT, Sessions};
 use super::messages::{
     first_pair_of_range, get, mod_revision_below, mod_revision_equals, put, put_op, range_op,
 };
-use super::thread::{LoadClient, Method, ScenarioThread};
+use super::mutex::{lock_by_client, lock_by_service};
+use super::preparation::clear;
+use super::thread::{LoadClient, Method, PerRoute, ScenarioThread};
+use super::{Scenario, ScenarioFuture};
 use crate::args::Amount;
 use crate::generate::{numbered_key, random_letters, scale_below, seeded_random};
+use crate::schedule::ScheduledRequest;
 use bytes::Bytes;
 use clap::{Args, ValueEnum};
 use std::collections::BTreeSet;
+use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Instant;
-use urd_proto::etcdserverpb::{RangeRequest, RangeResponse, TxnRequest, TxnResponse};
+use urd_proto::etcdserverpb::{
+    DeleteRangeRequest, DeleteRangeResponse, RangeRequest, RangeResponse, TxnRequest, TxnResponse,
+};
+use urd_proto::v3lockpb::{UnlockRequest, UnlockResponse};
 
 /// Bytes of a key, as in etcd's benchmark tool.
 const KEY_SIZE: u32 = 16;
@@ -81,16 +91,16 @@ impl Isolation {
 enum Locker {
     /// Isolate transactions by their compares, without a lock
     Stm,
-    /// Not supported yet
-    #[value(hide = true)]
+    /// Take a lock with transactions and watches, as etcd's client library does
     LockClient,
-    /// Not supported yet
-    #[value(hide = true)]
+    /// Take a lock through the Lock service
     LockRpc,
 }
 
 pub(crate) struct Stm {
     args: StmArgs,
+    prefix: &'static str,
+    lock_prefix: &'static str,
     seed: u64,
     value: Bytes,
 }
@@ -106,17 +116,21 @@ struct ReadSet {
 }
 
 impl Stm {
-    pub(crate) fn new(args: &StmArgs, seed: u64) -> Result<Stm, String> {
+    pub(crate) fn new(args: &StmArgs, prefix: &'static str, seed: u64) -> Result<Stm, String> {
         if args.keys_per_txn > args.keys {
             return Err(format!(
                 "--keys-per-txn={} must not be more than --keys={}",
                 args.keys_per_txn, args.keys
             ));
         }
-        if args.stm_locker != Locker::Stm {
-            return Err("--stm-locker: locks are not supported yet; only stm is".into());
-        }
-        Ok(Stm { args: args.clone(), seed, value: random_letters(seed, args.val_size) })
+        let lock_prefix = format!("{prefix}lock/").leak();
+        Ok(Stm {
+            args: args.clone(),
+            prefix,
+            lock_prefix,
+            seed,
+            value: random_letters(seed, args.val_size),
+        })
     }
 
     /// The distinct pseudo-random keys that the benchmark's transaction `number` reads, in order.
@@ -130,7 +144,9 @@ impl Stm {
             let drawn_number = scale_below(seeded_random(seed, nth), self.args.keys);
             let candidates = (0..key_count).map(|step| (drawn_number + step) % self.args.keys);
             let mut unused = candidates.filter(|&key_number| chosen.insert(key_number));
-            unused.next().map(|key_number| numbered_key(key_number, KEY_SIZE))
+            unused
+                .next()
+                .map(|it| [self.prefix.as_bytes(), &numbered_key(it, KEY_SIZE)].concat().into())
         };
         (0..key_count).filter_map(choose).collect()
     }
@@ -180,14 +196,38 @@ impl Stm {
         }
         Ok(read_set)
     }
-}
 
-impl RequestScenario for Stm {
-    fn kind(&self, _: u64) -> &'static str {
-        "stm"
+    async fn transact_with_locker(
+        &self,
+        thread: &ScenarioThread,
+        client: &LoadClient,
+        (sessions, streams): (&Sessions, &PerRoute<EventStream>),
+        number: u64,
+    ) -> Result<Instant, String> {
+        let (locker, prefix, channel) = (self.args.stm_locker, self.lock_prefix, &client.channel);
+        let key = match locker {
+            Locker::Stm => return self.transact(thread, client, number).await,
+            Locker::LockClient => {
+                lock_by_client(thread, client, streams, prefix, sessions.of(client)).await?
+            }
+            Locker::LockRpc => {
+                lock_by_service(thread, channel, prefix, sessions.of(client)).await?
+            }
+        };
+        let outcome = self.transact(thread, client, number).await;
+        let at = if locker == Locker::LockRpc {
+            thread
+                .call::<_, UnlockResponse>(channel, Method::Unlock, &UnlockRequest { key })
+                .await?
+                .1
+        } else {
+            let delete = DeleteRangeRequest { key, ..DeleteRangeRequest::default() };
+            thread.call::<_, DeleteRangeResponse>(channel, Method::DeleteRange, &delete).await?.1
+        };
+        outcome.and(Ok(at))
     }
 
-    async fn send(
+    async fn transact(
         &self,
         thread: &ScenarioThread,
         client: &LoadClient,
@@ -215,6 +255,41 @@ impl RequestScenario for Stm {
     }
 }
 
+impl Scenario for Stm {
+    fn kinds(&self) -> Vec<&'static str> {
+        vec!["stm", KIND_GRANT]
+    }
+
+    fn run(self: Arc<Self>, thread: Rc<ScenarioThread>) -> ScenarioFuture {
+        Box::pin(async move {
+            let mut sessions = Rc::<Sessions>::default();
+            if self.args.stm_locker != Locker::Stm {
+                clear(&thread, self.lock_prefix).await?;
+                sessions = Rc::new(Sessions::open(&thread).await?);
+            }
+            let (of_clients, streams) = (sessions.clone(), PerRoute::new(&thread));
+            thread.begin_load()?;
+            let send = async move |thread: &ScenarioThread,
+                                   client: &LoadClient,
+                                   request: ScheduledRequest| {
+                (
+                    "stm",
+                    self.transact_with_locker(
+                        thread,
+                        client,
+                        (&of_clients, &streams),
+                        request.number,
+                    )
+                    .await,
+                )
+            };
+            thread.run_clients(send).await;
+            sessions.close(&thread).await;
+            Ok(())
+        })
+    }
+}
+
 /// Takes the current mod revisions from the failure branch of a commit.
 fn read_set_after_conflict(response: &TxnResponse) -> Result<ReadSet, String> {
     let revisions = response.responses.iter().map(|response| {
@@ -226,13 +301,12 @@ fn read_set_after_conflict(response: &TxnResponse) -> Result<ReadSet, String> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::tests::parsed;
     use super::*;
-    use crate::cli::WorkloadArgs;
+    use crate::cli::{WorkloadArgs, parsed};
 
     fn stm(line: &str) -> Result<Stm, String> {
         let WorkloadArgs::Stm(args) = parsed(line).workload else { panic!("{line}") };
-        Stm::new(&args, 1)
+        Stm::new(&args, "", 1)
     }
 
     #[test]
@@ -264,6 +338,5 @@ mod tests {
     #[test]
     fn invalid_flags_are_refused() {
         assert!(stm("stm --keys-per-txn=2").err().unwrap().contains("--keys=1"));
-        assert!(stm("stm --stm-locker=lock-rpc").err().unwrap().contains("--stm-locker"));
     }
 }

@@ -1,10 +1,13 @@
 //! A scenario's state on one thread: channels, clients, the schedule, and the measurements.
 
+use super::connections::Connections;
 use crate::awaited::{Awaited, AwaitedResponses};
-use crate::failover::{self, FailoverPlan, MemberChooser};
-use crate::record::{ClientWaits, LoadMeasurements};
-use crate::schedule::{Schedule, ScheduledRequest};
-use crate::start::{StartBarrier, connect_all};
+use crate::failover::{FailoverPlan, MemberChooser};
+use crate::interrupt::{self, INTERRUPTED};
+use crate::record::{ClientWaits, LoadMeasurements, SECOND_NS};
+use crate::schedule::{Schedule, ScheduledRequest, nanoseconds};
+use crate::shared::SharedByRounds;
+use crate::start::StartBarrier;
 use bytes::Bytes;
 use futures_lite::FutureExt;
 use prost::Message;
@@ -13,19 +16,23 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
+use urd_base::error::Rejected;
+use urd_proto::etcdserverpb::{RangeRequest, RangeResponse};
 use urd_tools::grpc::channel::{CallAnswer, Channel};
 use urd_tools::grpc::connection::Keep;
 use urd_tools::grpc::dial::Dial;
 use urd_tools::grpc::endpoint::Endpoint;
 use urd_tools::grpc::failover::{Failover, MaybeTransient};
 use urd_tools::grpc::resumer::Resumer;
-use urd_tools::grpc::status::CallError;
+use urd_tools::grpc::status::{CallError, RETRIES_MAX};
 use urd_tools::grpc::unary::framed;
 use urd_tools::runtime::{self, Timer};
 
 /// How often a client that waits for its next request checks whether the load has ended.
 const STOP_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const TIMEOUT_CHECK_INTERVAL_MAX: Duration = Duration::from_millis(250);
+/// How long open requests and events may still take after a signal.
+const INTERRUPT_GRACE: Duration = Duration::from_secs(2);
 
 /// The gRPC methods that scenarios call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,11 +49,12 @@ pub(crate) enum Method {
     LeaseRevoke,
     Lock,
     Unlock,
+    Status,
 }
 
 impl Method {
     /// The gRPC path of each method, in the order of the variants.
-    pub(crate) const PATHS: [&'static str; 12] = [
+    pub(crate) const PATHS: [&'static str; 13] = [
         "/etcdserverpb.KV/Range",
         "/etcdserverpb.KV/RangeStream",
         "/etcdserverpb.KV/Put",
@@ -59,6 +67,7 @@ impl Method {
         "/etcdserverpb.Lease/LeaseRevoke",
         "/v3lockpb.Lock/Lock",
         "/v3lockpb.Lock/Unlock",
+        "/etcdserverpb.Maintenance/Status",
     ];
 
     /// The method's index in [`PATHS`](Self::PATHS).
@@ -70,16 +79,16 @@ impl Method {
 pub(crate) struct ThreadPlan {
     pub(crate) thread_index: usize,
     pub(crate) thread_count: usize,
-    /// The number of connections of all threads together.
-    pub(crate) conns: usize,
+    /// The number of [groups of connections](super::connections) of all threads together.
+    pub(crate) groups: usize,
     /// The number of clients of all threads together.
     pub(crate) clients: usize,
-    /// The server of each of this thread's connections.
-    pub(crate) connections: Vec<Dial>,
+    /// One for each endpoint.
+    pub(crate) dials: Vec<Dial>,
     pub(crate) first_endpoint: Endpoint,
     /// `None` without `--survive-failover`.
     pub(crate) failover: Option<FailoverPlan>,
-    pub(crate) measurements: LoadMeasurements,
+    pub(crate) shared: Arc<SharedByRounds>,
     /// Zero for none.
     pub(crate) request_timeout: Duration,
 }
@@ -96,11 +105,8 @@ pub(crate) struct ScenarioThread {
     is_stopped: Cell<bool>,
     awaited: AwaitedResponses,
     request_timeout: Duration,
-    /// `None` without `--survive-failover`.
-    failover: Option<Rc<MemberChooser>>,
-    /// The server of each of the thread's connections.
-    dials: Vec<Dial>,
-    channels: RefCell<Vec<Rc<Channel>>>,
+    pub(crate) shared: Arc<SharedByRounds>,
+    pub(crate) connections: Connections,
     clients: Vec<LoadClient>,
 }
 
@@ -118,7 +124,40 @@ pub(crate) struct LoadClient {
     pub(crate) index_in_thread: usize,
     /// The client's number in the whole run.
     pub(crate) number: u64,
+    group: usize,
+    /// The connection for the client's current request, and its slot.
     pub(crate) channel: Rc<Channel>,
+    pub(crate) slot: usize,
+}
+
+/// Something that each client of a thread keeps for each connection that it uses, such as a stream.
+pub(crate) struct PerRoute<T> {
+    kept: Vec<Cell<Option<(Rc<Channel>, T)>>>,
+    group_size: usize,
+}
+
+impl<T> PerRoute<T> {
+    pub(crate) fn new(thread: &ScenarioThread) -> PerRoute<T> {
+        let group_size = thread.connections.group_size;
+        PerRoute {
+            kept: (0..thread.clients.len() * group_size).map(|_| Cell::new(None)).collect(),
+            group_size,
+        }
+    }
+
+    fn cell(&self, client: &LoadClient) -> &Cell<Option<(Rc<Channel>, T)>> {
+        &self.kept[client.index_in_thread * self.group_size + client.slot % self.group_size]
+    }
+
+    /// `None` if nothing was put back, or if the connection has moved to another leader since.
+    pub(crate) fn take(&self, client: &LoadClient) -> Option<T> {
+        let (channel, kept) = self.cell(client).take()?;
+        Rc::ptr_eq(&channel, &client.channel).then_some(kept)
+    }
+
+    pub(crate) fn put_back(&self, client: &LoadClient, kept: T) {
+        self.cell(client).set(Some((client.channel.clone(), kept)));
+    }
 }
 
 /// The state of a client after a request.
@@ -137,23 +176,28 @@ impl ScenarioThread {
         schedule: Arc<Schedule>,
         start_barrier: Arc<StartBarrier>,
     ) -> Result<Rc<ScenarioThread>, String> {
-        let ThreadPlan { thread_index, thread_count, conns, connections, .. } = plan;
-        let measurements = Rc::new(RefCell::new(plan.measurements));
+        let ThreadPlan { thread_index, thread_count, groups, .. } = plan;
+        let measurements = Rc::new(RefCell::new(LoadMeasurements::default()));
         let new_chooser =
             |plan| Rc::new(MemberChooser::new(plan, schedule.clone(), measurements.clone()));
-        let failover = plan.failover.map(new_chooser);
-        let channels = connect_all(&connections, |dial| connect(dial, failover.clone())).await?;
+        let own_groups = (thread_index..groups).step_by(thread_count).len();
+        let connections =
+            Connections::open(&plan.dials, own_groups, plan.failover.map(new_chooser)).await?;
         let mut clients = Vec::new();
-        for number in 0..plan.clients {
-            // Clients are dealt round-robin to the run's connections, and connections to threads.
-            let connection = number % conns;
-            if connection % thread_count == thread_index {
-                clients.push(LoadClient {
-                    index_in_thread: clients.len(),
-                    number: number as u64,
-                    channel: channels[connection / thread_count].clone(),
-                });
-            }
+        // Clients are dealt round-robin to the run's groups, and groups to threads.
+        for number in
+            (0..plan.clients).filter(|number| number % groups % thread_count == thread_index)
+        {
+            let group = number % groups / thread_count;
+            let (number, index_in_thread) = (number as u64, clients.len());
+            let slot = connections.slot_in(group, number);
+            clients.push(LoadClient {
+                index_in_thread,
+                number,
+                group,
+                channel: connections.channel(slot),
+                slot,
+            });
         }
         Ok(Rc::new(ScenarioThread {
             index: thread_index,
@@ -166,9 +210,8 @@ impl ScenarioThread {
             is_stopped: Cell::new(false),
             awaited: AwaitedResponses::default(),
             request_timeout: plan.request_timeout,
-            failover,
-            dials: connections,
-            channels: RefCell::new(channels),
+            shared: plan.shared,
+            connections,
             clients,
         }))
     }
@@ -182,23 +225,21 @@ impl ScenarioThread {
         let outcome = scenario.or(self.end_at_timeout()).await;
         match self.start_state.get() {
             StartState::Preparing => {
-                // The scenario failed during its preparation. Release the other threads, which wait
-                // for it at the start barrier.
+                // This thread or another failed during its preparation. Release those that wait at the
+                // start barrier.
                 self.start_barrier.cancel_run();
-                return Err(outcome.err().unwrap_or_else(|| "the load did not begin".into()));
+                return outcome.map(|()| LoadMeasurements::default());
             }
-            StartState::Cancelled => return Ok(LoadMeasurements::new()),
+            StartState::Cancelled => return Ok(LoadMeasurements::default()),
             StartState::Started => outcome?,
         }
-        let mut measurements = self.measurements.replace(LoadMeasurements::new());
-        for channel in self.channels.borrow().iter() {
-            measurements.bytes_sent += channel.bytes_sent();
-            measurements.bytes_received += channel.bytes_received();
-        }
+        let mut measurements = self.measurements.take();
+        (measurements.bytes_sent, measurements.bytes_received) = self.connections.traffic();
         Ok(measurements)
     }
 
-    /// Returns once a response to any thread has timed out, and records the open requests.
+    /// Returns once a response to any thread has timed out, or soon after a signal, and records the
+    /// open requests.
     async fn end_at_timeout(&self) -> Result<(), String> {
         let timeout = self.request_timeout;
         let interval = match timeout {
@@ -206,9 +247,20 @@ impl ScenarioThread {
             _ => (timeout / 4).clamp(Duration::from_millis(1), TIMEOUT_CHECK_INTERVAL_MAX),
         };
         let (mut successes, mut checks_without_success) = (0, 0);
+        let mut interrupted_at = None;
         while !self.schedule.is_aborted.load(Relaxed) {
             Timer::new(interval).await;
-            let successes_now = self.measurements.borrow().histogram.len();
+            if !self.has_load_begun() && interrupt::has_come() {
+                return Err(INTERRUPTED.into());
+            } else if self.start_barrier.has_failed() {
+                return Ok(());
+            } else if interrupt::has_come() {
+                self.is_stopped.set(true);
+                if interrupted_at.get_or_insert_with(Instant::now).elapsed() > INTERRUPT_GRACE {
+                    break;
+                }
+            }
+            let successes_now = self.measurements.borrow().answered;
             if std::mem::replace(&mut successes, successes_now) != successes_now {
                 checks_without_success = 0;
             }
@@ -221,7 +273,7 @@ impl ScenarioThread {
                 if !self.has_load_begun() {
                     return Err(error);
                 }
-                self.measurements.borrow_mut().record_error(self.schedule.now_ns(), error);
+                self.measurements.borrow_mut().record_error(None, self.schedule.now_ns(), error);
                 self.schedule.is_aborted.store(true, Relaxed);
             }
         }
@@ -265,34 +317,53 @@ impl ScenarioThread {
     /// The gRPC connection for the load thread's stream number `nth`. Streams use the thread's
     /// connections round-robin.
     pub(crate) fn channel(&self, nth: usize) -> Rc<Channel> {
-        // Additional connections follow those of `dials`, and get no streams.
-        self.channels.borrow()[nth % self.dials.len()].clone()
+        self.connections.nth(nth)
     }
 
-    /// Opens an additional connection to the server of the thread's first connection.
-    pub(crate) async fn open_extra_channel(&self) -> Result<Rc<Channel>, String> {
-        self.open_channel(self.dials[0].clone()).await
+    /// `client` with each of the connections that it uses.
+    pub(crate) fn routes(&self, client: &LoadClient) -> impl Iterator<Item = LoadClient> {
+        (0..self.connections.group_size as u64).map(|turn| {
+            let slot = self.connections.slot_in(client.group, turn);
+            LoadClient { slot, channel: self.connections.channel(slot), ..client.clone() }
+        })
     }
 
-    /// Opens another connection: with `--survive-failover` to endpoint `nth` (round-robin), else to
-    /// the thread's first server.
-    pub(crate) async fn open_channel_to_endpoint(&self, nth: usize) -> Result<Rc<Channel>, String> {
-        let dial = match &self.failover {
-            Some(failover) => &failover.plan.dials[nth % failover.plan.dials.len()],
-            None => &self.dials[0],
-        };
-        self.open_channel(dial.clone()).await
+    /// Replaces the token, so that streams which open now begin with a young one.
+    pub(crate) async fn log_in_again(&self) -> Result<(), String> {
+        let dial = self.connections.dial(0);
+        let Some(login) = &dial.login else { return Ok(()) };
+        let renewed = Box::pin(login.renew(&dial, login.token().sequence_number)).await;
+        renewed.map(drop).map_err(|error| format!("--user: {error}"))
     }
 
-    /// Opens an additional connection, whose traffic counts in the report.
-    async fn open_channel(&self, dial: Dial) -> Result<Rc<Channel>, String> {
-        let channel = connect(dial, self.failover.clone()).await?;
-        self.channels.borrow_mut().push(channel.clone());
-        Ok(channel)
+    /// Repeats `attempt` while its token is refused. A channel does that by itself only for single
+    /// calls. An attempt that has failed must not leave its stream to the next.
+    pub(crate) async fn with_valid_token<T>(
+        &self,
+        attempt: impl AsyncFn() -> Result<T, String>,
+    ) -> Result<T, String> {
+        const REFUSALS: [Rejected; 2] = [Rejected::InvalidAuthToken, Rejected::AuthOldRevision];
+        for retries in 0..RETRIES_MAX {
+            match attempt().await {
+                Err(error) if REFUSALS.iter().any(|it| error.contains(it.text())) => {}
+                outcome => return outcome,
+            }
+            // The first refusal may be that of an old stream, whose token is already replaced.
+            if retries > 0 {
+                self.log_in_again().await?;
+            }
+        }
+        attempt().await
     }
 
-    pub(crate) fn dial(&self, client: &LoadClient) -> &Dial {
-        &self.dials[client.index_in_thread % self.dials.len()]
+    /// Waits until the member at `channel` has the writes that others have acknowledged, so that a new
+    /// watcher gets no events of those. `key` is any that the user may read.
+    pub(crate) async fn catch_up(&self, channel: &Channel, key: Bytes) -> Result<(), String> {
+        if self.connections.group_size == 1 {
+            return Ok(());
+        }
+        let request = RangeRequest { key, count_only: true, ..RangeRequest::default() };
+        self.call::<_, RangeResponse>(channel, Method::Range, &request).await.map(drop)
     }
 
     /// Divides `count` items, such as watchers, round-robin among the load threads. Returns the
@@ -306,7 +377,7 @@ impl ScenarioThread {
     }
 
     pub(crate) fn survives_failover(&self) -> bool {
-        self.failover.is_some()
+        self.connections.failover.is_some()
     }
 
     pub(crate) fn tolerates(&self, error: &impl MaybeTransient) -> bool {
@@ -315,14 +386,14 @@ impl ScenarioThread {
 
     /// Whether `--duration` has ended the retries of `--survive-failover`.
     pub(crate) fn has_failover_ended(&self) -> bool {
-        self.failover.as_ref().is_some_and(|failover| failover.has_ended())
+        self.connections.failover.as_ref().is_some_and(|failover| failover.has_ended())
     }
 
     /// With `--survive-failover`, counts a transient error. The channel moves to another member
     /// after its open calls, and the caller retries there. Returns any other error, and every error
     /// once no request has succeeded for too long.
     pub(crate) fn fail_over(&self, channel: &Channel, error: CallError) -> Result<(), CallError> {
-        let Some(failover) = &self.failover else { return Err(error) };
+        let Some(failover) = &self.connections.failover else { return Err(error) };
         // Errors from before the measured load count at time 0.
         let now_ns = self.schedule.elapsed_ns().unwrap_or(0);
         let is_given_up = channel.is_dead() || failover.plan.is_outage_too_long(now_ns);
@@ -355,7 +426,7 @@ impl ScenarioThread {
     /// Records for `--survive-failover` that a member has responded successfully at `at`, which
     /// ends an outage.
     pub(crate) fn record_availability(&self, at: Instant) {
-        if let Some(failover) = &self.failover
+        if let Some(failover) = &self.connections.failover
             && self.has_load_begun()
         {
             failover.plan.response_gaps.record_response(self.schedule.ns_since_start(at));
@@ -399,16 +470,8 @@ impl ScenarioThread {
     {
         self.run_load(
             async move |thread: &ScenarioThread, client: &LoadClient, _: &Resumer, request| {
-                match operation(thread, client, request).await {
-                    (kind, Ok(at)) => thread.record_response(kind, &request, at),
-                    (kind, Err(error)) => {
-                        thread.record_error(kind, error);
-                        if client.channel.is_dead() {
-                            return ClientState::Ended;
-                        }
-                    }
-                }
-                ClientState::Idle { since_ns: thread.schedule.now_ns() }
+                let (kind, outcome) = operation(thread, client, request).await;
+                thread.record_outcome(kind, client, &request, outcome)
             },
         )
         .await;
@@ -423,7 +486,7 @@ impl ScenarioThread {
             + 'static,
     {
         let send = Rc::new(send);
-        let spawn_client = |client: LoadClient| {
+        let spawn_client = |mut client: LoadClient| {
             let thread = self.clone();
             let send = send.clone();
             runtime::spawn_local(Resumer::run(|resumer| async move {
@@ -437,13 +500,21 @@ impl ScenarioThread {
                         thread.measurements.borrow_mut().client_waits.add(wait);
                     }
                     let _awaited = thread.begin_request(&request);
+                    client.slot = thread.connections.slot_in(client.group, request.number);
+                    client.channel = thread.connections.channel(client.slot);
                     state = send(&thread, &client, &resumer, request).await;
+                    // A client goes on if only its connection to a former leader is lost.
+                    if matches!(state, ClientState::Ended)
+                        && !Rc::ptr_eq(&client.channel, &thread.connections.channel(client.slot))
+                    {
+                        state = ClientState::Idle { since_ns: thread.schedule.now_ns() };
+                    }
                 }
                 if matches!(state, ClientState::Ended) {
                     thread.measurements.borrow_mut().has_lost_client = true;
                     // With `--rate`, the other clients would notice the loss only when their
                     // requests are due.
-                    if thread.clients.iter().all(|client| client.channel.is_dead()) {
+                    if thread.connections.are_all_dead() {
                         thread.is_stopped.set(true);
                     }
                 }
@@ -455,6 +526,26 @@ impl ScenarioThread {
         }
     }
 
+    /// Records the time of a request's response, or its error. Returns the state of its client.
+    pub(crate) fn record_outcome(
+        &self,
+        kind: &'static str,
+        client: &LoadClient,
+        request: &ScheduledRequest,
+        outcome: Result<Instant, String>,
+    ) -> ClientState {
+        let is_lost = outcome.is_err() && client.channel.is_dead();
+        match outcome {
+            Ok(at) => self.record_response(kind, request, at),
+            Err(error) => self.record_error(kind, error),
+        }
+        if is_lost {
+            ClientState::Ended
+        } else {
+            ClientState::Idle { since_ns: self.schedule.now_ns() }
+        }
+    }
+
     /// Records the latency of a successful request: from when it was due until its response arrived
     /// at `at`.
     pub(crate) fn record_response(
@@ -463,16 +554,17 @@ impl ScenarioThread {
         request: &ScheduledRequest,
         at: Instant,
     ) {
-        let mut measurements = self.measurements.borrow_mut();
-        // No message bytes are added here: `decode` counts them.
-        measurements.record_response(self.schedule.ns_since_start(at), request.due_ns, 0);
-        measurements.kind_mut(kind).record_latency(self.schedule.due_at(request), at);
+        let at_ns = self.schedule.ns_since_start(at);
+        self.measurements.borrow_mut().record_response(kind, at_ns, request.due_ns);
     }
 
     /// Records under `kind` the duration of a successful operation outside the scheduled load, such
-    /// as a lease grant.
+    /// as a lease grant. Those of the preparation count in the first second.
     pub(crate) fn record_latency(&self, kind: &'static str, begin: Instant, end: Instant) {
-        self.measurements.borrow_mut().kind_mut(kind).record_latency(begin, end);
+        let second =
+            if self.has_load_begun() { self.schedule.ns_since_start(end) / SECOND_NS } else { 0 };
+        let ns = |at: Instant| nanoseconds(at.saturating_duration_since(self.schedule.created_at));
+        self.measurements.borrow_mut().kind_mut(kind).record(second, ns(begin)..ns(end));
     }
 
     pub(crate) fn add_to_counter(&self, counter: &'static str, amount: u64) {
@@ -481,9 +573,12 @@ impl ScenarioThread {
 
     /// Counts an error both in the totals and under `kind`.
     pub(crate) fn record_error(&self, kind: &'static str, error: String) {
-        let mut measurements = self.measurements.borrow_mut();
-        measurements.record_error(self.schedule.now_ns(), error);
-        measurements.kind_mut(kind).count_error();
+        self.measurements.borrow_mut().record_error(Some(kind), self.schedule.now_ns(), error);
+    }
+
+    /// Counts an error of a request that has succeeded. No threshold excuses it.
+    pub(crate) fn record_wrong_result(&self, error: &str) {
+        self.measurements.borrow_mut().record_error(None, self.schedule.now_ns(), error.into());
     }
 
     /// Calls `method`, and returns the response with its arrival time. With `--survive-failover`,
@@ -520,17 +615,6 @@ impl ScenarioThread {
     }
 }
 
-/// Connects to the endpoint of `dial`. With `failover`, the channel moves to another member
-/// whenever one fails or is silent.
-async fn connect(dial: Dial, failover: Option<Rc<MemberChooser>>) -> Result<Rc<Channel>, String> {
-    let Some(failover) = failover else {
-        return Channel::connect(dial).await.map(Rc::new).map_err(|error| error.to_string());
-    };
-    let channel = Rc::new(Channel::with_failover(dial, failover).await?);
-    runtime::spawn_local(failover::leave_silent_members(Rc::downgrade(&channel))).detach();
-    Ok(channel)
-}
-
 /// The result of `future`, or an error after `timeout`. `what` names the awaited step in that
 /// error.
 pub(crate) async fn with_timeout<T>(
@@ -564,6 +648,7 @@ mod tests {
             (Method::LeaseRevoke, "LeaseRevoke"),
             (Method::Lock, "Lock"),
             (Method::Unlock, "Unlock"),
+            (Method::Status, "Status"),
         ];
         assert_eq!(names.len(), Method::PATHS.len());
         for (method, name) in names {

@@ -4,13 +4,12 @@ use super::messages::put;
 use super::server_memory::{ServerMemory, ServerMemoryArgs};
 use super::thread::{LoadClient, ScenarioThread};
 use super::watching::{
-    EventReceivers, Measure, VALUE_BYTES_MIN, WatchStream, WatchedWrites, WatcherPlan,
-    WatchingArgs, value_with_due_time,
+    EventReceivers, KIND_EVENT, KIND_EVENT_FROM_PUT, KIND_WATCH_CREATE, Measure, WatchStream,
+    WatchedWrites, WatcherPlan, WatchingArgs, value_with_due_time,
 };
 use super::{Scenario, ScenarioFuture};
-use crate::args::LoadLimits;
+use crate::args::{CommonArgs, LoadLimits};
 use crate::generate::{check_key_size, numbered_key, random_letters, scale_below, seeded_random};
-use crate::start::try_join;
 use bytes::Bytes;
 use clap::Args;
 use std::collections::BTreeMap;
@@ -30,9 +29,6 @@ pub(crate) struct WatchArgs {
     /// Number of watched keys. Watchers and puts are spread over them round robin
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..))]
     watched_key_total: u32,
-    /// Let every watcher watch the common prefix of all watched keys instead of one key
-    #[arg(long)]
-    prefix: bool,
     /// Puts per second on a fixed schedule; with 0, each is sent when the previous one completes
     #[arg(long, default_value_t = 0)]
     put_rate: u64,
@@ -49,7 +45,7 @@ pub(crate) struct WatchArgs {
     #[arg(long, alias = "sequential")]
     sequential_keys: bool,
     /// Value size in bytes. Each value starts with the timestamp of its put
-    #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u32).range(VALUE_BYTES_MIN as i64..))]
+    #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u32).range(8..))]
     val_size: u32,
     /// Request the previous key-value pair with each event
     #[arg(long)]
@@ -71,6 +67,9 @@ impl WatchArgs {
 
 pub(crate) struct Watch {
     args: WatchArgs,
+    prefix: &'static str,
+    /// Whether every watcher watches the whole prefix instead of one key.
+    watches_prefix: bool,
     value: Bytes,
     /// The watched keys, each with its index among the distinct keys.
     keys: Vec<(Bytes, usize)>,
@@ -79,11 +78,13 @@ pub(crate) struct Watch {
 }
 
 impl Watch {
-    /// The prefix of all watched keys. It keeps other keys of the store out of prefix watches.
-    const PREFIX: &str = "benchmark-watch/";
-
     /// Keys drawn from a key space may repeat. Equal keys share a target.
-    pub(crate) fn new(args: &WatchArgs, seed: u64) -> Result<Watch, String> {
+    pub(crate) fn new(
+        args: &WatchArgs,
+        prefix: &'static str,
+        common: &CommonArgs,
+    ) -> Result<Watch, String> {
+        let (seed, watches_prefix) = (common.seed, common.has_prefix_switch());
         let key_count = u64::from(args.watched_key_total);
         let key_space_size = if args.key_space_size == 0 { key_count } else { args.key_space_size };
         check_key_size(args.key_size, key_space_size)?;
@@ -96,24 +97,23 @@ impl Watch {
         };
         let mut index_by_key = BTreeMap::new();
         let key_with_index = |nth| {
-            let key =
-                [Self::PREFIX.as_bytes(), &numbered_key(key_number(nth), args.key_size)].concat();
+            let key = [prefix.as_bytes(), &numbered_key(key_number(nth), args.key_size)].concat();
             let new_index = index_by_key.len();
             (key.clone().into(), *index_by_key.entry(key).or_insert(new_index))
         };
         let keys: Vec<(Bytes, usize)> = (0..key_count).map(key_with_index).collect();
         // With `--prefix` every watcher gets every event, so one counter of writes serves all.
-        let target_count = if args.prefix { 1 } else { index_by_key.len() };
+        let target_count = if watches_prefix { 1 } else { index_by_key.len() };
         let writes = Arc::new(WatchedWrites::new(target_count, Measure::FromPutToo));
         let value = random_letters(seed, args.val_size);
         let memory = ServerMemory::new(args.memory)?;
-        Ok(Watch { args: args.clone(), value, keys, writes, memory })
+        Ok(Watch { args: args.clone(), prefix, watches_prefix, value, keys, writes, memory })
     }
 
     /// Assigns keys to puts or watchers round-robin.
     fn key_and_target(&self, nth: u64) -> (Bytes, usize) {
         let (key, target) = &self.keys[(nth % self.keys.len() as u64) as usize];
-        (key.clone(), if self.args.prefix { 0 } else { *target })
+        (key.clone(), if self.watches_prefix { 0 } else { *target })
     }
 
     fn watcher_plans(
@@ -124,8 +124,8 @@ impl Watch {
         let per_stream = self.args.watch_per_stream;
         (stream_number * per_stream..(stream_number + 1) * per_stream).map(move |nth| {
             let (key, target) = this.key_and_target(nth);
-            let (key, range_end) = if this.args.prefix {
-                (Self::PREFIX.into(), prefix_end(Self::PREFIX.as_bytes()))
+            let (key, range_end) = if this.watches_prefix {
+                (this.prefix.into(), prefix_end(this.prefix.as_bytes()))
             } else {
                 (key, Bytes::new())
             };
@@ -142,6 +142,10 @@ impl Watch {
 }
 
 impl Scenario for Watch {
+    fn kinds(&self) -> Vec<&'static str> {
+        vec!["put", KIND_EVENT, KIND_EVENT_FROM_PUT, KIND_WATCH_CREATE]
+    }
+
     fn run(self: Arc<Self>, thread: Rc<ScenarioThread>) -> ScenarioFuture {
         Box::pin(async move {
             self.writes.register_writer();
@@ -153,7 +157,7 @@ impl Scenario for Watch {
                 self.args.watching,
                 plans,
             );
-            let watch_streams = try_join(opening).await?;
+            let watch_streams = opening.await?;
             thread.begin_load()?;
             self.memory
                 .record_bytes_per_watcher(&thread, self.args.streams * self.args.watch_per_stream);
@@ -175,14 +179,14 @@ impl Scenario for Watch {
 
 #[cfg(test)]
 mod tests {
-    use super::super::tests::parsed;
     use super::*;
-    use crate::cli::WorkloadArgs;
+    use crate::cli::{WorkloadArgs, parsed};
     use std::collections::BTreeSet;
 
     fn watch(line: &str) -> Result<Arc<Watch>, String> {
-        let WorkloadArgs::Watch(args) = parsed(line).workload else { panic!("{line}") };
-        Watch::new(&args, 1).map(Arc::new)
+        let cli = parsed(line);
+        let WorkloadArgs::Watch(args) = &cli.workload else { panic!("{line}") };
+        Watch::new(args, "a/", &cli.common).map(Arc::new)
     }
 
     fn different_keys(watch: &Watch) -> usize {
@@ -192,8 +196,8 @@ mod tests {
     #[test]
     fn defaults_equal_those_of_etcds_tool() {
         let cli = parsed("watch");
-        assert_eq!((cli.rate(), cli.total_requests()), (0, Some(1000)));
-        assert_eq!(parsed("watch --duration=3s").total_requests(), None);
+        assert_eq!((cli.pace().rate, cli.pace().total), (0, Some(1000)));
+        assert_eq!(parsed("watch --duration=3s").pace().total, None);
         let watch = watch("watch").unwrap();
         assert_eq!((watch.args.streams, watch.watcher_plans(0).count()), (10, 100));
         assert_eq!(watch.keys.len(), 1);

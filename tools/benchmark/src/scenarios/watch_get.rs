@@ -1,7 +1,7 @@
 //! `watch-get`: serializable gets while watchers catch up from an old revision.
 //!
 //! Before the clock starts, a key is put a few times. Then watchers start at the first of these
-//! revisions. Until each has all events, the clients get another key over a separate connection.
+//! revisions. Until each has all events, the clients get a key over a separate connection.
 //! The report has the gets, the creations, and the time from each watcher's creation to its last
 //! event (catch-up).
 
@@ -12,8 +12,9 @@ use super::watching::{
     WatchingArgs,
 };
 use super::{Scenario, ScenarioFuture};
-use crate::args::LoadLimits;
+use crate::args::{CommonArgs, LoadLimits};
 use crate::generate::even_share;
+use bytes::Bytes;
 use clap::Args;
 use std::iter::repeat_n;
 use std::rc::Rc;
@@ -23,8 +24,6 @@ use std::time::Instant;
 use urd_proto::etcdserverpb::{PutResponse, RangeRequest, RangeResponse, WatchCreateRequest};
 use urd_tools::grpc::channel::Channel;
 use urd_tools::runtime;
-
-const WATCHED_KEY: &str = "watchkey";
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct WatchGetArgs {
@@ -40,9 +39,9 @@ pub(crate) struct WatchGetArgs {
     /// Gets per second on a fixed schedule; with 0, each is sent when the previous one completes
     #[arg(long, default_value_t = 0)]
     rate: u64,
-    /// The key that the gets read
-    #[arg(long, default_value = "abc")]
-    get_key: String,
+    /// The key that the gets read; the watched one by default
+    #[arg(long)]
+    get_key: Option<String>,
     #[command(flatten)]
     watching: WatchingArgs,
 }
@@ -56,22 +55,33 @@ impl WatchGetArgs {
 
 pub(crate) struct WatchGet {
     args: WatchGetArgs,
+    watched_key: Bytes,
+    get_key: Bytes,
     writes: Arc<WatchedWrites>,
     /// Revision of the first event, at which the watchers start.
     first_event_revision: AtomicI64,
 }
 
 impl WatchGet {
-    pub(crate) fn new(args: &WatchGetArgs) -> WatchGet {
+    pub(crate) fn new(args: &WatchGetArgs, prefix: &str, common: &CommonArgs) -> WatchGet {
+        let watched_key = Bytes::from(format!("{prefix}key"));
+        let within = |key| format!("{}{key}", common.prefix().unwrap_or_default()).into();
+        let get_key = args.get_key.as_ref().map_or(watched_key.clone(), within);
         let writes = Arc::new(WatchedWrites::new(1, Measure::CatchingUp));
-        WatchGet { args: args.clone(), writes, first_event_revision: AtomicI64::new(0) }
+        WatchGet {
+            args: args.clone(),
+            watched_key,
+            get_key,
+            writes,
+            first_event_revision: AtomicI64::new(0),
+        }
     }
 
     /// Puts the watched key `--events` times before the run: these are the events that the watchers
     /// catch up with.
     async fn put_events(&self, thread: &ScenarioThread, channel: &Channel) -> Result<(), String> {
         for nth in 0..self.args.events {
-            let put = put(WATCHED_KEY.into(), nth.to_string().into());
+            let put = put(self.watched_key.clone(), nth.to_string().into());
             let (response, _): (PutResponse, _) = thread.call(channel, Method::Put, &put).await?;
             let revision = response.header.map_or(0, |header| header.revision);
             if nth == 0 {
@@ -91,49 +101,53 @@ impl WatchGet {
     /// gets.
     async fn catch_up(self: Arc<Self>, thread: Rc<ScenarioThread>) {
         let request = WatchCreateRequest {
-            key: WATCHED_KEY.into(),
+            key: self.watched_key.clone(),
             start_revision: self.first_event_revision.load(Ordering::SeqCst),
             ..WatchCreateRequest::default()
         };
         let plan = WatcherPlan { request, target: 0 };
         let plans = |stream| repeat_n(plan.clone(), self.watcher_count_of(stream) as usize);
-        let mut watch_streams = Vec::new();
-        for created in WatchStream::open_all(
+        let opened = WatchStream::open_all(
             &thread,
             &self.writes,
             self.args.streams,
             self.args.watching,
             plans,
-        ) {
-            match created.await {
-                Ok(watch_stream) => watch_streams.push(watch_stream),
-                Err(error) => thread.record_error(KIND_WATCH_CREATE, error),
-            }
-        }
+        );
+        let watch_streams = opened.await.unwrap_or_else(|error| {
+            thread.record_error(KIND_WATCH_CREATE, error);
+            Vec::new()
+        });
         let receivers = EventReceivers::spawn(&thread, &self.writes, watch_streams);
         receivers.finish(&thread, &self.writes, self.args.watching.event_timeout).await;
         thread.stop_load();
     }
 
     async fn get(&self, thread: &ScenarioThread, channel: &Channel) -> Result<Instant, String> {
-        let get = RangeRequest { serializable: true, ..get(self.args.get_key.clone().into()) };
-        let (_, at): (RangeResponse, _) = thread.call(channel, Method::Range, &get).await?;
+        let get = RangeRequest { serializable: true, ..get(self.get_key.clone()) };
+        let (found, at): (RangeResponse, _) = thread.call(channel, Method::Range, &get).await?;
+        thread.measurements.borrow_mut().count_read(!found.kvs.is_empty());
         Ok(at)
     }
 }
 
 impl Scenario for WatchGet {
+    fn kinds(&self) -> Vec<&'static str> {
+        vec!["get", "catch-up", KIND_WATCH_CREATE]
+    }
+
     fn run(self: Arc<Self>, thread: Rc<ScenarioThread>) -> ScenarioFuture {
         Box::pin(async move {
-            let get_channel = thread.open_extra_channel().await?;
+            let slot = thread.connections.open_extra(0).await?;
             if thread.index == 0 {
-                self.put_events(&thread, &get_channel).await?;
+                self.put_events(&thread, &thread.connections.channel(slot)).await?;
             }
+            thread.log_in_again().await?;
             thread.begin_load()?;
             let catching_up = runtime::spawn_local(self.clone().catch_up(thread.clone()));
             thread
                 .run_clients(async move |thread: &ScenarioThread, _: &LoadClient, _| {
-                    ("get", self.get(thread, &get_channel).await)
+                    ("get", self.get(thread, &thread.connections.channel(slot)).await)
                 })
                 .await;
             catching_up.await;
@@ -144,16 +158,15 @@ impl Scenario for WatchGet {
 
 #[cfg(test)]
 mod tests {
-    use super::super::tests::parsed;
     use super::*;
-    use crate::cli::WorkloadArgs;
+    use crate::cli::{WorkloadArgs, parsed};
 
     #[test]
     fn watchers_are_spread_over_the_streams() {
         let cli = parsed("watch-get --watchers=10 --streams=4");
-        assert_eq!((cli.rate(), cli.total_requests()), (0, None));
+        assert_eq!((cli.pace().rate, cli.pace().total), (0, None));
         let WorkloadArgs::WatchGet(args) = &cli.workload else { panic!("not watch-get") };
-        let watch_get = WatchGet::new(args);
+        let watch_get = WatchGet::new(args, "", &cli.common);
         let counts: Vec<u64> = (0..4).map(|stream| watch_get.watcher_count_of(stream)).collect();
         assert_eq!((counts, args.events), (vec![3, 3, 2, 2], 8));
     }

@@ -7,13 +7,12 @@ use super::messages::put;
 use super::server_memory::{ServerMemory, ServerMemoryArgs};
 use super::thread::ScenarioThread;
 use super::watching::{
-    EventReceivers, KIND_EVENT, Measure, VALUE_BYTES_MIN, WatchStream, WatchedWrites, WatcherPlan,
-    WatchingArgs, value_with_due_time,
+    EventReceivers, KIND_EVENT, KIND_EVENT_FROM_PUT, KIND_WATCH_CREATE, Measure, WatchStream,
+    WatchedWrites, WatcherPlan, WatchingArgs, value_with_due_time,
 };
 use super::{Scenario, ScenarioFuture};
 use crate::args::LoadLimits;
 use crate::generate::random_letters;
-use crate::start::try_join;
 use bytes::Bytes;
 use clap::Args;
 use std::iter::repeat_n;
@@ -21,7 +20,6 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use urd_proto::etcdserverpb::WatchCreateRequest;
-use urd_tools::grpc::channel::Channel;
 use urd_tools::runtime::Timer;
 
 const KIND_PUT: &str = "put";
@@ -46,11 +44,11 @@ pub(crate) struct WatchLatencyArgs {
     /// Number of puts; 1000 unless --duration ends the run
     #[arg(long)]
     put_total: Option<u64>,
-    /// Key size in bytes
+    /// Key size in bytes, without the prefix
     #[arg(long, default_value_t = 32, value_parser = clap::value_parser!(u32).range(1..))]
     key_size: u32,
-    /// Value size in bytes. Each value starts with the timestamp of its put
-    #[arg(long, default_value_t = 32, value_parser = clap::value_parser!(u32).range(VALUE_BYTES_MIN as i64..))]
+    /// Value size in bytes. From 8 on, each value starts with the timestamp of its put
+    #[arg(long, default_value_t = 32)]
     val_size: u32,
     /// Request the key's previous value with each event
     #[arg(long)]
@@ -76,9 +74,13 @@ pub(crate) struct WatchLatency {
 }
 
 impl WatchLatency {
-    pub(crate) fn new(args: &WatchLatencyArgs, seed: u64) -> Result<WatchLatency, String> {
+    pub(crate) fn new(
+        args: &WatchLatencyArgs,
+        prefix: &str,
+        seed: u64,
+    ) -> Result<WatchLatency, String> {
         let writes = Arc::new(WatchedWrites::new(1, Measure::FromPutToo));
-        let key = random_letters(seed, args.key_size);
+        let key = [prefix.as_bytes(), &random_letters(seed, args.key_size)].concat().into();
         let value = random_letters(seed, args.val_size);
         let memory = ServerMemory::new(args.memory)?;
         Ok(WatchLatency { args: args.clone(), key, value, writes, memory })
@@ -95,18 +97,13 @@ impl WatchLatency {
 
     /// Sends the benchmark's puts on schedule, each only after all watchers have received the
     /// previous put's event.
-    async fn put_all(
-        &self,
-        thread: &ScenarioThread,
-        channel: &Channel,
-        receivers: &EventReceivers,
-    ) {
+    async fn put_all(&self, thread: &ScenarioThread, slot: usize, receivers: &EventReceivers) {
         let events_per_put = self.args.streams * self.args.watchers_per_stream;
         let mut expected_events = 0;
         while let Some(request) = thread.next_due_request(thread.schedule.now_ns()).await {
             let put = put(self.key.clone(), value_with_due_time(request.due_ns, &self.value));
             let awaited = thread.begin_request(&request);
-            match self.writes.put(thread, channel, 0, &put).await {
+            match self.writes.put(thread, &thread.connections.channel(slot), 0, &put).await {
                 Ok(at) => thread.record_response(KIND_PUT, &request, at),
                 // Stop after a failed put: it may have been applied or not, so the number of events
                 // to expect is unknown.
@@ -132,13 +129,17 @@ impl WatchLatency {
 }
 
 impl Scenario for WatchLatency {
+    fn kinds(&self) -> Vec<&'static str> {
+        vec![KIND_PUT, KIND_EVENT, KIND_EVENT_FROM_PUT, KIND_ALL_EVENTS, KIND_WATCH_CREATE]
+    }
+
     fn run(self: Arc<Self>, thread: Rc<ScenarioThread>) -> ScenarioFuture {
         Box::pin(async move {
-            let put_channel = match thread.index {
-                0 => Some(thread.open_extra_channel().await?),
+            let put_slot = match thread.index {
+                0 => Some(thread.connections.open_extra(0).await?),
                 _ => None,
             };
-            if put_channel.is_some() {
+            if put_slot.is_some() {
                 self.writes.register_writer();
             }
             let plans = |_| self.watcher_plans();
@@ -149,15 +150,15 @@ impl Scenario for WatchLatency {
                 self.args.watching,
                 plans,
             );
-            let watch_streams = try_join(opening).await?;
+            let watch_streams = opening.await?;
             thread.begin_load()?;
             self.memory.record_bytes_per_watcher(
                 &thread,
                 self.args.streams * self.args.watchers_per_stream,
             );
             let receivers = EventReceivers::spawn(&thread, &self.writes, watch_streams);
-            if let Some(channel) = put_channel {
-                self.put_all(&thread, &channel, &receivers).await;
+            if let Some(slot) = put_slot {
+                self.put_all(&thread, slot, &receivers).await;
                 self.writes.finish_writer();
             }
             receivers.finish(&thread, &self.writes, self.args.watching.event_timeout).await;
@@ -168,16 +169,15 @@ impl Scenario for WatchLatency {
 
 #[cfg(test)]
 mod tests {
-    use super::super::tests::parsed;
     use super::*;
-    use crate::cli::WorkloadArgs;
+    use crate::cli::{WorkloadArgs, parsed};
 
     #[test]
     fn defaults_equal_those_of_etcds_tool() {
         let cli = parsed("watch-latency");
-        assert_eq!((cli.rate(), cli.total_requests()), (100, Some(1000)));
+        assert_eq!((cli.pace().rate, cli.pace().total), (100, Some(1000)));
         let WorkloadArgs::WatchLatency(args) = &cli.workload else { panic!("not watch-latency") };
-        let latency = WatchLatency::new(args, 1).unwrap();
+        let latency = WatchLatency::new(args, "", 1).unwrap();
         assert_eq!((args.streams, latency.watcher_plans().count()), (10, 10));
         assert_eq!((latency.key.len(), latency.value.len()), (32, 32));
     }

@@ -25,7 +25,6 @@ use super::{Scenario, ScenarioFuture};
 use crate::args::{Amount, CommonArgs, LoadLimits};
 use crate::schedule::ScheduledRequest;
 
-const PREFIX: &str = "benchmark-many/";
 const CREATIONS_AT_ONCE: u64 = 1000;
 
 #[derive(Clone, Debug, Args)]
@@ -50,7 +49,10 @@ impl WatchManyArgs {
     }
 }
 
-pub(crate) struct WatchMany(WatchManyArgs);
+pub(crate) struct WatchMany {
+    args: WatchManyArgs,
+    prefix: &'static str,
+}
 
 /// The requests that wait for their events, by number.
 #[derive(Default)]
@@ -62,34 +64,40 @@ struct Update {
     waker: RefCell<WakerSlot>,
 }
 
-fn key(number: u64) -> Bytes {
-    run_key(PREFIX, 0, number)
-}
-
 impl WatchMany {
-    pub(crate) fn new(args: &WatchManyArgs, common: &CommonArgs) -> Result<WatchMany, String> {
+    pub(crate) fn new(
+        args: &WatchManyArgs,
+        prefix: &'static str,
+        common: &CommonArgs,
+    ) -> Result<WatchMany, String> {
         if args.txn_ops > args.watchers {
             return Err(format!("--txn-ops={} exceeds --watchers={}", args.txn_ops, args.watchers));
         }
         if common.threads > 1 {
             return Err("watch-many has one stream, so it needs --threads=1".into());
         }
-        Ok(WatchMany(args.clone()))
+        Ok(WatchMany { args: args.clone(), prefix })
+    }
+
+    fn key(&self, number: u64) -> Bytes {
+        run_key(self.prefix, 0, number)
     }
 
     async fn create_watchers(&self, thread: &ScenarioThread) -> Result<EventStream, String> {
         let watcher = |nth| WatchCreateRequest {
-            key: key(nth),
-            range_end: if self.0.ranges {
-                [&key(nth)[..], b"~"].concat().into()
+            key: self.key(nth),
+            range_end: if self.args.ranges {
+                [&self.key(nth)[..], b"~"].concat().into()
             } else {
                 Bytes::new()
             },
             ..WatchCreateRequest::default()
         };
+        thread.log_in_again().await?;
+        thread.catch_up(&thread.channel(0), self.key(0)).await?;
         let mut stream = EventStream::open(&thread.channel(0));
-        for first in (0..self.0.watchers).step_by(CREATIONS_AT_ONCE as usize) {
-            let numbers = first..self.0.watchers.min(first + CREATIONS_AT_ONCE);
+        for first in (0..self.args.watchers).step_by(CREATIONS_AT_ONCE as usize) {
+            let numbers = first..self.args.watchers.min(first + CREATIONS_AT_ONCE);
             stream.create(thread, numbers.map(watcher)).await?;
         }
         Ok(stream)
@@ -102,10 +110,11 @@ impl WatchMany {
         updates: &Updates,
         number: u64,
     ) -> Result<Instant, String> {
-        let WatchManyArgs { watchers, txn_ops, .. } = self.0;
+        let WatchManyArgs { watchers, txn_ops, .. } = self.args;
         let value = Bytes::from(number.to_string());
-        let put_key = |nth| put_op(put(key(nth % watchers), value.clone()));
-        let success = (number * txn_ops..(number + 1) * txn_ops).map(put_key).collect();
+        let put_key = |nth| put_op(put(self.key(nth % watchers), value.clone()));
+        let first = number % watchers * txn_ops;
+        let success = (first..first + txn_ops).map(put_key).collect();
         let txn = TxnRequest { success, ..TxnRequest::default() };
         let update = Rc::new(Update { missing_events: Cell::new(txn_ops), ..Update::default() });
         // After an error the entry stays, because the transaction may still be applied.
@@ -127,7 +136,7 @@ impl WatchMany {
         mut stream: EventStream,
         updates: &Updates,
     ) -> Result<(), String> {
-        let mut last_revisions = vec![0; self.0.watchers as usize];
+        let mut last_revisions = vec![0; self.args.watchers as usize];
         loop {
             let ReceivedEvent { watcher, pair, .. } = stream.next(thread).await?;
             let is_own_key = key_number(&pair.key)? == watcher;
@@ -155,6 +164,10 @@ impl Updates {
 }
 
 impl Scenario for WatchMany {
+    fn kinds(&self) -> Vec<&'static str> {
+        vec!["update"]
+    }
+
     fn run(self: Arc<Self>, thread: Rc<ScenarioThread>) -> ScenarioFuture {
         Box::pin(async move {
             let stream = self.create_watchers(&thread).await?;

@@ -21,7 +21,6 @@ use super::{Scenario, ScenarioFuture};
 use crate::args::{Amount, LoadLimits};
 use crate::generate::random_letters;
 
-const PREFIX: &str = "benchmark-resume/";
 const UNRELATED_KEYS: u64 = 10_000;
 /// The values of each watched key, in order.
 const VALUES: [&str; 2] = ["before", "after"];
@@ -53,28 +52,30 @@ impl WatchResumeArgs {
 
 pub(crate) struct WatchResume {
     args: WatchResumeArgs,
+    prefix: &'static str,
     unrelated_value: Bytes,
     /// The revision at which the run began.
     revision: OnceLock<i64>,
 }
 
 impl WatchResume {
-    pub(crate) fn new(args: &WatchResumeArgs, seed: u64) -> WatchResume {
+    pub(crate) fn new(args: &WatchResumeArgs, prefix: &'static str, seed: u64) -> WatchResume {
         let unrelated_value = random_letters(seed, args.val_size);
-        WatchResume { args: args.clone(), unrelated_value, revision: OnceLock::new() }
+        WatchResume { args: args.clone(), prefix, unrelated_value, revision: OnceLock::new() }
     }
 
     async fn write_history(&self, thread: &Rc<ScenarioThread>) -> Result<(), String> {
-        let revision = clear(thread, PREFIX).await?;
+        let prefix = self.prefix;
+        let revision = clear(thread, prefix).await?;
         self.revision.get_or_init(|| revision);
         let put_watched = |value: &'static str| {
-            let operation = move |nth| put_op(put(run_key(PREFIX, revision, nth), value.into()));
+            let operation = move |nth| put_op(put(run_key(prefix, revision, nth), value.into()));
             apply_all(thread, self.args.watchers, value.len(), operation)
         };
         put_watched(VALUES[0]).await?;
         let value = self.unrelated_value.clone();
         let unrelated = move |nth| {
-            put_op(put(format!("{PREFIX}other/{}", nth % UNRELATED_KEYS).into(), value.clone()))
+            put_op(put(format!("{prefix}other/{}", nth % UNRELATED_KEYS).into(), value.clone()))
         };
         apply_all(thread, self.args.history, self.unrelated_value.len(), unrelated).await?;
         put_watched(VALUES[1]).await
@@ -87,13 +88,13 @@ impl WatchResume {
         client: &LoadClient,
     ) -> Result<Instant, String> {
         let revision = *self.revision.get().expect("invariant: the history precedes the load");
-        let connected = Channel::connect(thread.dial(client).clone()).await;
+        let connected = Channel::connect(thread.connections.dial(client.slot)).await;
         let channel = connected.map_err(|error| error.to_string())?;
         let mut stream = EventStream::open(&channel);
         // Like clientv3, wait for each confirmation.
         for nth in 0..self.args.watchers {
             let request = WatchCreateRequest {
-                key: run_key(PREFIX, revision, nth),
+                key: run_key(self.prefix, revision, nth),
                 start_revision: self.args.start_revision.unwrap_or(revision + 1),
                 ..WatchCreateRequest::default()
             };
@@ -116,6 +117,10 @@ impl WatchResume {
 }
 
 impl Scenario for WatchResume {
+    fn kinds(&self) -> Vec<&'static str> {
+        vec!["resume"]
+    }
+
     fn run(self: Arc<Self>, thread: Rc<ScenarioThread>) -> ScenarioFuture {
         Box::pin(async move {
             if thread.index == 0 {
@@ -124,7 +129,10 @@ impl Scenario for WatchResume {
             thread.begin_load()?;
             thread
                 .run_clients(async move |thread: &ScenarioThread, client: &LoadClient, _| {
-                    ("resume", self.resume(thread, client).await)
+                    (
+                        "resume",
+                        thread.with_valid_token(async || self.resume(thread, client).await).await,
+                    )
                 })
                 .await;
             Ok(())

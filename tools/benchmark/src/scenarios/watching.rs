@@ -8,6 +8,7 @@
 //! acknowledged writes to its target.
 
 use super::thread::{Method, ScenarioThread, with_timeout};
+use crate::start::try_join;
 use bytes::Bytes;
 use clap::Args;
 use std::cell::{Cell, RefCell};
@@ -27,9 +28,9 @@ use urd_tools::runtime::{self, Timer};
 
 /// The report's name for the delay from a write's response to the arrival of its event.
 pub(crate) const KIND_EVENT: &str = "event";
+/// The same from when the write was due.
+pub(super) const KIND_EVENT_FROM_PUT: &str = "event-from-put";
 pub(super) const KIND_WATCH_CREATE: &str = "watch-create";
-/// Minimum size of a put's value, which begins with the put's due time as a `u64`.
-pub(super) const VALUE_BYTES_MIN: usize = size_of::<u64>();
 /// Polling interval while the benchmark waits for its last writes to end, and for their watch
 /// events.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(5);
@@ -173,9 +174,10 @@ impl AcknowledgementTimes {
 }
 
 /// A put's value: `letters` with the first 8 bytes replaced by `due_ns`, from which watchers
-/// compute the event's delay.
+/// compute the event's delay. A shorter value stays as it is.
 pub(super) fn value_with_due_time(due_ns: u64, letters: &Bytes) -> Bytes {
-    [&due_ns.to_be_bytes(), &letters[VALUE_BYTES_MIN..]].concat().into()
+    let rest = letters.get(size_of::<u64>()..);
+    rest.map_or_else(|| letters.clone(), |rest| [&due_ns.to_be_bytes(), rest].concat().into())
 }
 
 #[derive(Clone)]
@@ -200,19 +202,26 @@ struct Watcher {
 impl WatchStream {
     /// Opens this thread's share of the run's watch streams, each in a task that creates the
     /// watchers of `plans(stream_number)`.
-    pub(super) fn open_all<P: Iterator<Item = WatcherPlan> + 'static>(
+    pub(super) async fn open_all<P: Iterator<Item = WatcherPlan> + 'static>(
         thread: &Rc<ScenarioThread>,
         writes: &Arc<WatchedWrites>,
         stream_count: u64,
         args: WatchingArgs,
         plans: impl Fn(u64) -> P,
-    ) -> Vec<runtime::Task<Result<WatchStream, String>>> {
+    ) -> Result<Vec<WatchStream>, String> {
+        if !thread.has_load_begun() {
+            thread.log_in_again().await?;
+        }
         let spawn_stream = |(index_in_thread, stream_number): (usize, u64)| {
             let thread = thread.clone();
             let writes = writes.clone();
-            let plans = plans(stream_number);
+            let mut plans = plans(stream_number).peekable();
             runtime::spawn_local(async move {
-                let stream = thread.channel(index_in_thread).open(Method::Watch.path_index());
+                let channel = thread.channel(index_in_thread);
+                if let Some(plan) = plans.peek() {
+                    thread.catch_up(&channel, plan.request.key.clone()).await?;
+                }
+                let stream = channel.open(Method::Watch.path_index());
                 let watch_stream = WatchStream { stream, watchers: RefCell::default() };
                 watch_stream
                     .create_watchers(&thread, &writes, plans, args.event_timeout)
@@ -220,7 +229,7 @@ impl WatchStream {
                     .map(|()| watch_stream)
             })
         };
-        thread.own_indexes(stream_count).enumerate().map(spawn_stream).collect()
+        try_join(thread.own_indexes(stream_count).enumerate().map(spawn_stream)).await
     }
 
     /// Creates a watcher on this stream for each of `plans`, one at a time, and records how long
@@ -357,7 +366,7 @@ pub(super) fn record_event_delay(
     if writes.measure == Measure::FromPutToo
         && let Some(due_ns) = pair.value.first_chunk()
     {
-        thread.record_latency("event-from-put", to_instant(u64::from_be_bytes(*due_ns)), at);
+        thread.record_latency(KIND_EVENT_FROM_PUT, to_instant(u64::from_be_bytes(*due_ns)), at);
     }
 }
 

@@ -311,6 +311,11 @@ impl Link<'_> {
                 )
             }
             None => {
+                // A stream is not repeated after a refusal, so it takes the newest token.
+                let token = self.dial.login.as_ref().map(|login| login.token());
+                if let Some(token) = token.filter(|it| it.sequence_number > call.token_number) {
+                    connection.set_token(token);
+                }
                 let stream = connection.open_stream(call.method_index, context);
                 connection.send(stream, &take(&mut call.unsent_bytes));
                 stream

@@ -26,6 +26,18 @@ pub struct CallResponse {
     pub message_bytes: u64,
     /// The encoded response message. Empty unless the call was started with [`Keep::Message`].
     pub message: Vec<u8>,
+    /// With [`Keep::Nothing`], the tag and the length of the message's first field.
+    pub first_bytes: [u8; 2],
+}
+
+impl CallResponse {
+    /// Whether a message that was not kept has more than its `ResponseHeader`, which is the first
+    /// field of etcd's responses and shorter than 128 bytes.
+    pub fn has_more_than_header(&self) -> bool {
+        const HEADER_TAG: u8 = 0x0a;
+        let [tag, length] = self.first_bytes;
+        self.message_bytes > if tag == HEADER_TAG { 2 + u64::from(length) } else { 0 }
+    }
 }
 
 /// The state of an open call's response.
@@ -38,19 +50,20 @@ pub(super) struct IncomingResponse<T> {
 
 impl<T> IncomingResponse<T> {
     pub(super) fn new(context: T, keep: Keep) -> IncomingResponse<T> {
-        let body =
-            Body { prefix: [0; MESSAGE_HEAD_BYTES], received_bytes: 0, keep, message: Vec::new() };
+        let body = Body { keep, ..Body::default() };
         IncomingResponse { context, has_headers: false, body, window: StreamWindow::default() }
     }
 }
 
 /// The messages of a response: one, or any number in a stream.
+#[derive(Default)]
 pub(super) struct Body {
     prefix: [u8; MESSAGE_HEAD_BYTES],
     /// Received bytes of the current message, including gRPC's 5-byte prefix.
     received_bytes: u64,
     keep: Keep,
     message: Vec<u8>,
+    first_bytes: [u8; 2],
 }
 
 impl Body {
@@ -84,8 +97,13 @@ impl Body {
             let missing_bytes =
                 usize::try_from(self.expected_bytes() - self.received_bytes).unwrap_or(usize::MAX);
             let (message_part, rest) = rest.split_at(missing_bytes.min(rest.len()));
+            let offset = self.received_bytes as usize - MESSAGE_HEAD_BYTES;
             self.received_bytes += message_part.len() as u64;
-            if self.keep != Keep::Nothing {
+            if self.keep == Keep::Nothing {
+                for (kept, byte) in self.first_bytes.iter_mut().skip(offset).zip(message_part) {
+                    *kept = *byte;
+                }
+            } else {
                 if self.message.is_empty() {
                     self.message.reserve_exact(missing_bytes.min(RESERVED_BYTES_MAX));
                 }
@@ -133,6 +151,10 @@ impl Body {
             return Err(CallError::Malformed("it ended within its message"));
         }
         let message_bytes = self.received_bytes - MESSAGE_HEAD_BYTES as u64;
-        Ok(CallResponse { message_bytes, message: std::mem::take(&mut self.message) })
+        Ok(CallResponse {
+            message_bytes,
+            message: std::mem::take(&mut self.message),
+            first_bytes: self.first_bytes,
+        })
     }
 }

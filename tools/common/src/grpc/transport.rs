@@ -54,25 +54,13 @@ pub struct Transport {
 }
 
 impl Transport {
-    /// `timeout` does not cover the TLS handshake.
     pub async fn connect(
         address: &ResolvedAddress,
         encryption: Option<Encryption>,
         timeout: Duration,
     ) -> Result<Transport, TransportError> {
-        let connect_error =
-            |reason: String| TransportError::Connect { address: address.clone(), reason };
-        let socket = connect_socket(address, timeout).await;
-        let socket = socket.map_err(|error| connect_error(connect_error_text(error)))?;
-        let stream = match encryption {
-            None => MaybeTlsStream::Plain(socket),
-            Some(encryption) => encryption
-                .connect(socket)
-                .await
-                .map_err(|error| connect_error(text_with_tls_advice(&error)))?,
-        };
         Ok(Transport {
-            stream,
+            stream: connect_stream(address, encryption, timeout).await?,
             output_offset: 0,
             partial_frame: Vec::new(),
             bytes_sent: 0,
@@ -144,6 +132,20 @@ impl Transport {
         })
         .await
     }
+}
+
+/// `timeout` does not cover the TLS handshake.
+pub async fn connect_stream(
+    address: &ResolvedAddress,
+    encryption: Option<Encryption>,
+    timeout: Duration,
+) -> Result<MaybeTlsStream<TcpStream>, TransportError> {
+    let connect_error =
+        |reason: String| TransportError::Connect { address: address.clone(), reason };
+    let socket = connect_socket(address, timeout).await;
+    let socket = socket.map_err(|error| connect_error(connect_error_text(error)))?;
+    let Some(encryption) = encryption else { return Ok(MaybeTlsStream::Plain(socket)) };
+    encryption.connect(socket).await.map_err(|error| connect_error(text_with_tls_advice(&error)))
 }
 
 /// `timeout` applies only to TCP.

@@ -6,6 +6,7 @@
 mod applications;
 mod comparisons;
 mod kubernetes;
+mod loads;
 mod reports;
 
 use std::collections::BTreeMap;
@@ -182,6 +183,19 @@ fn each_optimistic_transaction_succeeds_once(program: Program) {
             expected += 100;
             assert_eq!(revision(client).await, expected, "{isolation}");
         }
+        for locker in ["lock-client", "lock-rpc"] {
+            let report = report(
+                server,
+                &format!(
+                    "--conns=2 --clients=8 stm --total=60 --stm-locker={locker} --txn-wr-percent=100"
+                ),
+            );
+            assert_eq!(
+                (report.requests(), report.counter("retries")),
+                (60, 0),
+                "the lock excludes conflicts"
+            );
+        }
         let report = report(server, "stm --total=10 --keys=5 --keys-per-txn=4 --isolation=ss");
         assert_eq!(report.counter("retries"), 0, "one client has nobody to conflict with");
     });
@@ -339,7 +353,9 @@ fn the_gateway_workload_sends_json(program: Program) {
             report(server, "--conns=3 --clients=3 gateway put --total=60 --key-space-size=7");
         assert_eq!(puts.kinds(), [("gateway-put", 60)].into());
         assert_eq!(revision(client).await, before + 60);
-        let ranges = report(server, "--conns=3 --clients=3 gateway range --total=30");
+        let ranges =
+            report(server, "--conns=3 --clients=3 gateway range --total=30 --key-space-size=10");
+        assert_eq!((&ranges.0["hits"], &ranges.0["misses"]), (&21.into(), &9.into()));
         assert_eq!(ranges.kinds(), [("gateway-range", 30)].into());
     });
 }
@@ -408,13 +424,15 @@ fn invalid_command_lines_end_with_2() {
         ("txn-mixed --rw-ratio=-1", "--rw-ratio"),
         ("stm --keys-per-txn=2", "--keys=1"),
         ("stm --isolation=x", "--isolation"),
-        ("range a --paginate", "--limit"),
+        ("range", "KEY"),
+        ("load --mix=gets=1", "leased-put"),
+        ("load --capacity", "--fail-if"),
+        ("load --fail-if=cas.p99>1s", "only get, put"),
         ("put --key-size=1 --key-space-size=1000", "--key-size=1"),
         ("watch --val-size=7", "--val-size"),
         ("watch --key-size=1 --watched-key-total=1000", "--key-size=1"),
         ("--clients=2 lease-keepalive --leases=1", "--leases=1"),
-        ("kubernetes --prefix=/registry/", "--prefix"),
-        ("--fail-if=p99>1us put --fail-if=p50>1s", "same side"),
+        ("kubernetes --event-prefix=/registry/benchmark/pods/", "--event-prefix"),
         ("put --against=a:1 --rounds=8", "--rounds=9"),
         ("put --against=ftp://a:1", "--against"),
         ("put --against=a:1 --tolerance=0.1", "5%"),

@@ -73,6 +73,11 @@ cases! {
         root_password_at_the_first_start,
         root_password_in_a_cluster,
     }
+    benchmark {
+        benchmark_follows_the_leader,
+        benchmark_outlives_its_tokens,
+        benchmark_stays_within_its_prefix,
+    }
     carrier {
         carrier_alone,
         carrier_behind_a_nat,

@@ -1,6 +1,8 @@
 //! Scenarios against a server that loses keys and refuses a request.
 
 use super::*;
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use prost::Message;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use urd_proto::etcdserverpb::{
@@ -12,7 +14,7 @@ use urd_tools::grpc::unary::framed;
 fn benchmark(line: &str) -> BenchmarkReport {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     listener.set_nonblocking(true).unwrap();
-    let line = format!("benchmark --endpoints={} {line}", listener.local_addr().unwrap());
+    let line = format!("--endpoints={} {line}", listener.local_addr().unwrap());
     thread::spawn(move || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         runtime.block_on(async {
@@ -22,9 +24,7 @@ fn benchmark(line: &str) -> BenchmarkReport {
             }
         });
     });
-    let cli = Cli::try_parse_from(line.split_whitespace()).unwrap();
-    let endpoints = cli.checked_endpoints().unwrap();
-    run(&cli, &endpoints, &endpoints, crate::cli::new_scenario(&cli).unwrap()).unwrap().report
+    run_line(&line).unwrap()
 }
 
 async fn serve_connection(stream: TcpStream) {
@@ -44,7 +44,8 @@ async fn serve_gateway(stream: TcpStream) {
     let mut stream = BufReader::new(stream);
     let mut request = Vec::new();
     while stream.read_until(b'}', &mut request).await.is_ok_and(|bytes| bytes > 0) {
-        let is_key_0 = String::from_utf8_lossy(&request).contains("AAAAAAAAAAA=");
+        let is_key_0 =
+            String::from_utf8_lossy(&request).contains(&STANDARD.encode("benchmark-gateway/0"));
         let status = if is_key_0 { "503 Service Unavailable" } else { "200 OK" };
         let response = format!("HTTP/1.1 {status}\r\nContent-Length: 0\r\n\r\n");
         stream.write_all(response.as_bytes()).await.unwrap();

@@ -120,10 +120,7 @@ fn put(fault: Fault, state: &mut State) -> i64 {
 }
 
 fn benchmark(fault: Fault, line: &str) -> BenchmarkReport {
-    let line = format!("benchmark --endpoints={} {line} --event-timeout=200ms", serve(fault));
-    let cli = Cli::try_parse_from(line.split_whitespace()).unwrap();
-    let endpoints = cli.checked_endpoints().unwrap();
-    run(&cli, &endpoints, &endpoints, crate::cli::new_scenario(&cli).unwrap()).unwrap().report
+    run_line(&format!("--endpoints={} {line} --event-timeout=200ms", serve(fault))).unwrap()
 }
 
 #[test]

@@ -152,7 +152,9 @@ impl Cache {
         let cache = Cache {
             plan: plan.clone(),
             thread: thread.clone(),
-            channel: thread.open_channel_to_endpoint(cache_number as usize).await?,
+            channel: thread
+                .connections
+                .channel(thread.connections.open_extra(cache_number as usize).await?),
             listing,
             contents: RefCell::default(),
             has_failed: Cell::new(false),
@@ -172,18 +174,23 @@ impl Cache {
     /// the error.
     pub(super) async fn keep_updated(&self) -> String {
         loop {
-            let recovered = match self.watch_until_end().await {
-                WatchEnd::Compacted => {
-                    self.thread.add_to_counter("lists-after-compaction", 1);
-                    self.reload().await
-                }
-                WatchEnd::Lost(error) => {
-                    self.thread.add_to_counter("watches-lost", 1);
-                    let tolerated = self.thread.fail_over_at_once(&self.channel, error);
-                    tolerated.map_err(|error| format!("watch: {error}"))
-                }
-                WatchEnd::Invalid(error) => Err(format!("watch: {error}")),
+            let watch = async || match self.watch_until_end().await {
+                WatchEnd::Invalid(error) => Err(error),
+                end => Ok(end),
             };
+            let recovered =
+                match self.thread.with_valid_token(watch).await.unwrap_or_else(WatchEnd::Invalid) {
+                    WatchEnd::Compacted => {
+                        self.thread.add_to_counter("lists-after-compaction", 1);
+                        self.reload().await
+                    }
+                    WatchEnd::Lost(error) => {
+                        self.thread.add_to_counter("watches-lost", 1);
+                        let tolerated = self.thread.fail_over_at_once(&self.channel, error);
+                        tolerated.map_err(|error| format!("watch: {error}"))
+                    }
+                    WatchEnd::Invalid(error) => Err(format!("watch: {error}")),
+                };
             if let Err(error) = recovered {
                 self.has_failed.set(true);
                 return error;
@@ -193,7 +200,7 @@ impl Cache {
 
     async fn watch_until_end(&self) -> WatchEnd {
         let stream = self.channel.open(Method::Watch.path_index());
-        let prefix = &self.plan.args.prefix;
+        let prefix = &self.plan.object_prefix;
         let create = WatchCreateRequest {
             key: prefix.clone().into(),
             range_end: prefix_end(prefix.as_bytes()),

@@ -26,12 +26,12 @@ mod values;
 pub(crate) use self::plan::{Kubernetes, KubernetesArgs};
 
 use self::plan::Operation;
-use super::lease_keepalive::grant_lease;
+use super::leases::{KIND_GRANT, SharedLease};
 use super::messages::{
     delete_op, first_pair_of_range, get, mod_revision_equals, put, put_op, range_op,
 };
 use super::thread::{LoadClient, Method, ScenarioThread};
-use super::watching::{KIND_EVENT, POLL_INTERVAL};
+use super::watching::{KIND_EVENT, KIND_WATCH_CREATE, POLL_INTERVAL};
 use super::{Scenario, ScenarioFuture};
 use crate::generate::seeded_random;
 use crate::schedule::ScheduledRequest;
@@ -39,7 +39,7 @@ use crate::start::try_join;
 use bytes::Bytes;
 use cache::Cache;
 use objects::{Object, Objects};
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -53,8 +53,6 @@ use urd_tools::runtime::{self, Timer};
 /// lease.
 const LEASE_TTL_SECONDS: i64 = 60 * 60 + LEASE_SHARED_FOR.as_secs() as i64;
 const LEASE_SHARED_FOR: Duration = Duration::from_secs(60);
-/// Maximum number of Event objects that share a lease.
-const LEASE_OBJECTS_MAX: u64 = 1000;
 /// Maximum number of attempts at one conditional write. The second should succeed, as each object
 /// has one writer at a time.
 const ATTEMPTS_MAX: usize = 10;
@@ -81,21 +79,7 @@ struct KubernetesThread {
     plan: Arc<Kubernetes>,
     thread: Rc<ScenarioThread>,
     objects: RefCell<Objects>,
-    event_lease: Cell<Option<Lease>>,
-}
-
-/// The lease for new Event objects.
-#[derive(Clone, Copy)]
-struct Lease {
-    id: i64,
-    granted_at: Instant,
-    attached_objects: u64,
-}
-
-impl Lease {
-    fn is_reusable(&self) -> bool {
-        self.attached_objects < LEASE_OBJECTS_MAX && self.granted_at.elapsed() < LEASE_SHARED_FOR
-    }
+    event_lease: SharedLease,
 }
 
 /// A transaction that runs `operation` if the mod revision of `key` is `revision`, and else reads
@@ -266,8 +250,9 @@ impl KubernetesThread {
     async fn get(&self, client: &LoadClient, random: u64) -> Result<Instant, String> {
         let number = self.objects.borrow().pick_existing_number(random);
         let request = RangeRequest { limit: 1, ..get(self.plan.key(number)) };
-        let (_, at): (RangeResponse, _) =
+        let (found, at): (RangeResponse, _) =
             self.thread.call(&client.channel, Method::Range, &request).await?;
+        self.thread.measurements.borrow_mut().count_read(!found.kvs.is_empty());
         Ok(at)
     }
 
@@ -286,8 +271,11 @@ impl KubernetesThread {
         client: &LoadClient,
         number: u64,
     ) -> Result<Instant, String> {
-        let lease = self.lease_for_event(client).await?;
-        let name = format!("{}{:x}.{number:x}", self.plan.args.event_prefix, self.plan.run_id);
+        let lease = self
+            .event_lease
+            .for_next_key(&self.thread, &client.channel, LEASE_TTL_SECONDS, LEASE_SHARED_FOR)
+            .await?;
+        let name = format!("{}{:x}.{number:x}", self.plan.event_prefix, self.plan.run_id);
         let key = Bytes::from(name);
         let put = PutRequest { lease, ..put(key.clone(), self.plan.values.event_value(number)) };
         match self.transact(client, &optimistic_txn(key, 0, put_op(put))).await? {
@@ -298,19 +286,6 @@ impl KubernetesThread {
             // whose response was lost.
             (_, at) => Ok(at),
         }
-    }
-
-    async fn lease_for_event(&self, client: &LoadClient) -> Result<i64, String> {
-        let lease = match self.event_lease.get().filter(Lease::is_reusable) {
-            Some(lease) => lease,
-            None => {
-                let begin = Instant::now();
-                let id = grant_lease(&self.thread, client, LEASE_TTL_SECONDS).await?;
-                Lease { id, granted_at: begin, attached_objects: 0 }
-            }
-        };
-        self.event_lease.set(Some(Lease { attached_objects: lease.attached_objects + 1, ..lease }));
-        Ok(lease.id)
     }
 
     /// Lists all objects after the last write, and compares them with the watch caches and with
@@ -355,9 +330,9 @@ impl KubernetesThread {
         let interval = self.plan.args.compaction_interval;
         if self.thread.index == 0 && !interval.is_zero() {
             let thread = self.thread.clone();
-            let client = self.thread.clients()[0].clone();
+            let key = self.plan.compaction_key.clone();
             tasks.push(runtime::spawn_local(async move {
-                let error = compactor::compact_periodically(&thread, &client, interval).await;
+                let error = compactor::compact_periodically(&thread, &key, interval).await;
                 thread.record_error("compaction", error);
             }));
         }
@@ -366,6 +341,20 @@ impl KubernetesThread {
 }
 
 impl Scenario for Kubernetes {
+    fn kinds(&self) -> Vec<&'static str> {
+        vec![
+            "create",
+            "update",
+            "delete",
+            "get",
+            "list",
+            "record",
+            KIND_EVENT,
+            KIND_WATCH_CREATE,
+            KIND_GRANT,
+        ]
+    }
+
     fn run(self: Arc<Self>, thread: Rc<ScenarioThread>) -> ScenarioFuture {
         Box::pin(async move {
             self.writes.register_writer();
@@ -375,7 +364,7 @@ impl Scenario for Kubernetes {
                 plan: self.clone(),
                 thread: thread.clone(),
                 objects: RefCell::new(Objects::new(thread.index as u64, threads_with_clients)),
-                event_lease: Cell::new(None),
+                event_lease: SharedLease::default(),
             });
             let spawn_fill = |client: &LoadClient| {
                 runtime::spawn_local(
@@ -412,15 +401,14 @@ impl Scenario for Kubernetes {
 
 #[cfg(test)]
 mod tests {
-    use super::super::tests::parsed;
     use super::*;
-    use crate::cli::WorkloadArgs;
+    use crate::cli::{WorkloadArgs, parsed};
     use std::collections::BTreeMap;
 
     fn kubernetes(line: &str) -> Result<Kubernetes, String> {
         let cli = parsed(line);
         let WorkloadArgs::Kubernetes(args) = &cli.workload else { panic!("{line}") };
-        Kubernetes::new(args, &cli.common)
+        Kubernetes::new(args, cli.own_prefix(), &cli.common)
     }
 
     #[test]
@@ -469,8 +457,6 @@ mod tests {
 
     #[test]
     fn prefixes_must_not_overlap() {
-        for flags in ["--prefix=/registry/", "--prefix= --event-prefix=x"] {
-            assert!(kubernetes(&format!("kubernetes {flags}")).is_err(), "{flags}");
-        }
+        assert!(kubernetes("kubernetes --event-prefix=/registry/benchmark/pods/a").is_err());
     }
 }

@@ -54,14 +54,10 @@ pub(crate) struct KubernetesArgs {
     /// Object size in bytes. By default 1 to 20 KB, mostly small
     #[arg(long)]
     val_size: Option<u32>,
-    /// Key prefix of the objects. Real Kubernetes API servers do not read keys under the default
-    /// prefix
-    #[arg(long, default_value = "/registry/benchmark/pods/")]
-    pub(super) prefix: String,
-    /// Prefix of the Event objects
-    #[arg(long, default_value = "/registry/benchmark/events/")]
-    pub(super) event_prefix: String,
-    /// Number of simulated API server caches that list and watch --prefix, each over its own
+    /// Prefix of the Event objects, if they are to be apart from the workload's other keys
+    #[arg(long)]
+    event_prefix: Option<String>,
+    /// Number of simulated API server caches that list and watch the objects, each over its own
     /// connection
     #[arg(long, default_value_t = 3)]
     pub(super) watchers: u64,
@@ -71,9 +67,9 @@ pub(crate) struct KubernetesArgs {
     #[arg(long, default_value = "100ms", value_parser = duration)]
     pub(super) progress_interval: Duration,
     /// Interval between compactions, each up to the revision that was current one interval earlier;
-    /// 0 for none
-    #[arg(long, default_value = "5m", value_parser = duration)]
-    pub(super) compaction_interval: Duration,
+    /// 0 for none. They discard the history of all keys in the cluster
+    #[arg(long, default_value = "0", value_parser = duration)]
+    pub(crate) compaction_interval: Duration,
     /// Maximum number of objects in a page of a list
     #[arg(long, default_value_t = 500, value_parser = clap::value_parser!(i64).range(1..))]
     page: i64,
@@ -116,6 +112,10 @@ pub(super) enum Listing {
 
 pub(crate) struct Kubernetes {
     pub(super) args: KubernetesArgs,
+    pub(super) object_prefix: String,
+    pub(super) event_prefix: String,
+    /// Stands for the key on which API servers agree about compactions.
+    pub(super) compaction_key: Bytes,
     pub(super) clients: usize,
     pub(super) seed: u64,
     pub(super) values: Values,
@@ -130,13 +130,21 @@ pub(crate) struct Kubernetes {
 }
 
 impl Kubernetes {
-    /// Event objects must lie outside the watched `--prefix`.
-    pub(crate) fn new(args: &KubernetesArgs, common: &CommonArgs) -> Result<Kubernetes, String> {
-        if args.prefix.is_empty() || args.event_prefix.starts_with(&args.prefix) {
-            return Err("--prefix must not be empty or a prefix of --event-prefix".into());
+    pub(crate) fn new(
+        args: &KubernetesArgs,
+        prefix: &str,
+        common: &CommonArgs,
+    ) -> Result<Kubernetes, String> {
+        let object_prefix = format!("{prefix}pods/");
+        let event_prefix = args.event_prefix.clone().unwrap_or(format!("{prefix}events/"));
+        if event_prefix.starts_with(&object_prefix) {
+            return Err(format!("--event-prefix must lie outside of the watched {object_prefix}"));
         }
         let kubernetes = Kubernetes {
             args: args.clone(),
+            object_prefix,
+            event_prefix,
+            compaction_key: format!("{prefix}compact_rev_key").into(),
             clients: common.clients as usize,
             seed: common.seed,
             values: Values::new(common.seed, args.val_size),
@@ -179,7 +187,7 @@ impl Kubernetes {
     }
 
     pub(super) fn key(&self, number: u64) -> Bytes {
-        format!("{}object-{number:09}", self.args.prefix).into()
+        format!("{}object-{number:09}", self.object_prefix).into()
     }
 
     pub(super) fn listing(&self) -> Listing {
@@ -187,9 +195,9 @@ impl Kubernetes {
     }
 
     pub(super) fn list_request(&self, listing: Listing) -> RangeRequest {
-        let range_end = prefix_end(self.args.prefix.as_bytes());
+        let range_end = prefix_end(self.object_prefix.as_bytes());
         let limit = if listing == Listing::Stream { 0 } else { self.args.page };
-        RangeRequest { range_end, limit, ..get(self.args.prefix.clone().into()) }
+        RangeRequest { range_end, limit, ..get(self.object_prefix.clone().into()) }
     }
 
     pub(super) fn is_compacted(error: &str) -> bool {

@@ -89,7 +89,11 @@ fn data_bytes(frames: &[(FrameHeader, Vec<u8>)]) -> usize {
 }
 
 fn good(payload: &[u8]) -> Result<CallResponse, CallError> {
-    Ok(CallResponse { message_bytes: payload.len() as u64, message: payload.to_vec() })
+    Ok(CallResponse {
+        message_bytes: payload.len() as u64,
+        message: payload.to_vec(),
+        first_bytes: [0; 2],
+    })
 }
 
 #[test]
@@ -131,7 +135,7 @@ fn responses_may_arrive_in_parts() {
         receive(&mut connection, &bytes[parsed..]);
         let outcomes = finished(&mut connection);
         assert_eq!(outcomes[0], (1, good(b"an answer")), "cut at {cut}");
-        let not_kept = CallResponse { message_bytes: 7, message: Vec::new() };
+        let not_kept = CallResponse { message_bytes: 7, message: Vec::new(), first_bytes: *b"an" };
         assert_eq!(outcomes[1], (2, Ok(not_kept)), "cut at {cut}");
     }
 }

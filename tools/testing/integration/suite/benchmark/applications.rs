@@ -71,7 +71,7 @@ fn documents_are_reused_and_checked(program: Program) {
         client.put(put_request("benchmark-documents/000000000005", b"{}")).await.expect("put");
         let run = super::run(server, &format!("{reads} --fail-if=errors>100%"));
         assert_eq!(run.code, Some(1), "no threshold excuses a wrong result");
-        assert!(run.stdout.contains("missing, damaged or stale"), "{}", run.stdout);
+        assert!(run.stdout.contains("damaged or stale"), "{}", run.stdout);
     });
 }
 

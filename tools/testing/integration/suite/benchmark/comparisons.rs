@@ -55,6 +55,7 @@ fn both_clusters_get_every_round_and_the_warm_up_is_not_counted() {
         let report = report(server, &line);
         assert_eq!((report.requests(), report.kinds()), (140, [("txn", 140)].into()));
         assert_eq!(report.0["comparison"]["verdict"], "same");
+        assert_eq!(report.0["base"]["requests"], 140);
         for revision in
             [revision(client).await, revision(&mut Client::connect(&other.endpoint()).await).await]
         {
@@ -62,10 +63,10 @@ fn both_clusters_get_every_round_and_the_warm_up_is_not_counted() {
         }
         let log = fs::read_to_string(log).expect("read the log");
         let intervals = log.lines().filter(|line| line.contains(",HIST") && !line.contains("txn"));
-        let order: String = intervals
-            .map(|line| if line.starts_with("Tag=against,") { 'b' } else { 'a' })
-            .collect();
-        assert_eq!(order, "abba".repeat(10));
+        // A slow round has several intervals.
+        let mut order: Vec<bool> = intervals.map(|line| line.starts_with("Tag=against,")).collect();
+        order.dedup();
+        assert_eq!((order[0], order.len()), (false, 21), "A B B A, ten times");
         assert!(fs::read_to_string(page).expect("read the page").contains("Verdict: same"));
     });
 }

@@ -10,7 +10,7 @@ fn every_workload_has_a_page(program: Program) {
         let page = server.directory().join("page.html");
         for line in [
             "--conns=2 --clients=4 --threads=2 put --total=50",
-            "range a --total=20",
+            "range --key-space-size=1 --total=20",
             "txn-put --total=20",
             "watch-latency --put-total=5 --put-rate=0 --streams=2 --watchers-per-stream=2",
             "gateway put --total=5",
@@ -41,7 +41,7 @@ fn failed_runs_have_a_page_and_wrong_files_none() {
     let line = format!("--report={} txn-put --total=3 --val-size=1800000", page.display());
     assert_eq!(run(&server, &line).code, Some(1));
     let html = fs::read_to_string(&page).expect("read the page");
-    assert!(html.contains("No successful request") && html.contains("too large"), "{html}");
+    assert!(html.contains("Failed: 3 errors") && html.contains("too large"), "{html}");
 
     let other = server.directory().join("other.html");
     fs::write(&other, "<html>").expect("write a file of ours");

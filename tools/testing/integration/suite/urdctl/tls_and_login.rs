@@ -112,7 +112,7 @@ fn load_generator_uses_tls() {
     let flags = secure.flags(&["cacert", "cert", "key"]);
     for line in [
         "--conns=3 --clients=20 put --total=500 --val-size=40000",
-        "range a --total=100",
+        "range --key-space-size=1 --total=100",
         "--clients=2 watch --put-total=20 --streams=2 --watch-per-stream=2",
         "--clients=4 connect --total=40",
         "--clients=4 connect --total=40 --resume",

@@ -37,6 +37,10 @@ impl Texts {
         Texts { seed, sizes, pool, entry_starts }
     }
 
+    pub(super) fn bytes_max(&self) -> usize {
+        self.sizes[1]
+    }
+
     /// Log-uniform, so that small documents are more frequent.
     fn size(&self, number: u64) -> usize {
         let [min, max] = self.sizes.map(|bytes| bytes as f64);
