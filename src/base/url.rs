@@ -183,17 +183,16 @@ fn split_scheme(text: &str) -> Option<(&str, &str)> {
 pub fn unescape(text: &[u8], plus_replacement: u8) -> Result<Vec<u8>, String> {
     let mut decoded = Vec::with_capacity(text.len());
     let mut rest = text;
-    while let Some(&byte) = rest.first() {
-        let encoded_bytes = if byte == b'%' { "%XX".len() } else { 1 };
-        let (encoded, after) = rest.split_at(encoded_bytes.min(rest.len()));
-        decoded.push(match byte {
-            b'%' => escaped(&encoded[1..])
-                .ok_or_else(|| format!("invalid URL escape {}", quote(encoded)))?,
-            b'+' => plus_replacement,
-            _ => byte,
-        });
+    while let Some(position) = memchr::memchr2(b'%', b'+', rest) {
+        let (plain, special) = rest.split_at(position);
+        let is_plus = special[0] == b'+';
+        let (encoded, after) = special.split_at(if is_plus { 1 } else { special.len().min(3) });
+        let byte = if is_plus { Some(plus_replacement) } else { escaped(&encoded[1..]) };
+        decoded.extend_from_slice(plain);
+        decoded.push(byte.ok_or_else(|| format!("invalid URL escape {}", quote(encoded)))?);
         rest = after;
     }
+    decoded.extend_from_slice(rest);
     Ok(decoded)
 }
 

@@ -5,6 +5,7 @@
 
 use bytes::Bytes;
 use http::{Method, Request, header};
+use memchr::memchr_iter;
 use urd_base::limits;
 use urd_base::url::unescape;
 
@@ -28,12 +29,18 @@ impl Form {
     }
 
     fn read_fields(&mut self, text: &[u8]) -> Result<(), String> {
-        if text.iter().filter(|byte| **byte == b'&').count() >= limits::TEXT_REQUEST_ITEMS_MAX {
+        if memchr_iter(b'&', text).count() >= limits::TEXT_REQUEST_ITEMS_MAX {
             let max = limits::TEXT_REQUEST_ITEMS_MAX;
             return Err(format!("the form has more than {max} fields"));
         }
-        let mut fields = text.split(|byte| *byte == b'&').filter(|field| !field.is_empty());
-        fields.try_for_each(|field| self.read_field(field))
+        let mut begin = 0;
+        for end in memchr_iter(b'&', text).chain([text.len()]) {
+            if end > begin {
+                self.read_field(&text[begin..end])?;
+            }
+            begin = end + 1;
+        }
+        Ok(())
     }
 
     /// Adds one `name=value` of a form, unescaped, with `+` as a space. As in Go, a semicolon is an

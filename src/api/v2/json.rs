@@ -113,33 +113,46 @@ fn push_node(text: &mut String, node: &EventNode) {
 }
 
 /// Whether a byte is printable ASCII that needs no escape in a JSON string.
-fn is_plain(byte: &u8) -> bool {
-    matches!(byte, b' '..=b'~') && !matches!(byte, b'"' | b'\\' | b'<' | b'>' | b'&')
+fn is_plain(byte: u8) -> bool {
+    (b' '..=b'~').contains(&byte) & !matches!(byte, b'"' | b'\\' | b'<' | b'>' | b'&')
+}
+
+/// The number of plain bytes with which `bytes` begin.
+fn count_plain(bytes: &[u8]) -> usize {
+    const BLOCK_BYTES: usize = 32;
+    // Without a branch for each byte, the compiler checks a block with vector instructions.
+    let is_all_plain = |block: &&[u8; _]| block.iter().fold(true, |all, it| all & is_plain(*it));
+    let blocks = bytes.as_chunks::<BLOCK_BYTES>().0.iter().take_while(is_all_plain).count();
+    let rest = bytes[blocks * BLOCK_BYTES..].iter();
+    blocks * BLOCK_BYTES + rest.take_while(|byte| is_plain(**byte)).count()
 }
 
 /// Appends a string in quotes. Bytes that are not UTF-8 are replaced one by one. Characters with a
 /// meaning in HTML or JavaScript are escaped.
 fn push_string(text: &mut String, bytes: &[u8]) {
     text.push('"');
-    for chunk in bytes.utf8_chunks() {
-        let mut rest = chunk.valid();
-        while !rest.is_empty() {
-            // Copy the run of bytes that need no escape at once: usually it is the whole string.
-            let (plain, special) = rest.split_at(rest.bytes().take_while(is_plain).count());
-            text.push_str(plain);
-            let mut special = special.chars();
-            match special.next() {
-                Some(char::REPLACEMENT_CHARACTER) => text.push_str("\\ufffd"),
-                Some(character) => push_json(text, character),
-                None => {}
-            }
-            rest = special.as_str();
-        }
-        for _ in chunk.invalid() {
-            text.push_str("\\ufffd");
-        }
+    match str::from_utf8(bytes) {
+        Ok(valid) => push_escaped(text, valid),
+        Err(_) => bytes.utf8_chunks().for_each(|chunk| {
+            push_escaped(text, chunk.valid());
+            text.extend(chunk.invalid().iter().map(|_| "\\ufffd"));
+        }),
     }
     text.push('"');
+}
+
+fn push_escaped(text: &mut String, mut rest: &str) {
+    while !rest.is_empty() {
+        let (plain, special) = rest.split_at(count_plain(rest.as_bytes()));
+        text.push_str(plain);
+        let mut special = special.chars();
+        match special.next() {
+            Some(char::REPLACEMENT_CHARACTER) => text.push_str("\\ufffd"),
+            Some(character) => push_json(text, character),
+            None => {}
+        }
+        rest = special.as_str();
+    }
 }
 
 pub(super) fn quoted(text: &str) -> String {
@@ -224,6 +237,14 @@ mod tests {
         let refused = V2Error { code: V2ErrorCode::NotFile, cause: String::new(), index: 8 };
         assert_eq!(error(&refused), "{\"errorCode\":102,\"message\":\"Not a file\",\"index\":8}\n");
         assert_eq!(message("no"), "{\"message\":\"no\"}");
+    }
+
+    #[test]
+    fn an_escape_is_found_at_any_position() {
+        for length in 0..100 {
+            let plain = "a".repeat(length);
+            assert_eq!(quoted(&format!("{plain}&{plain}")), format!("\"{plain}\\u0026{plain}\""));
+        }
     }
 
     #[test]
