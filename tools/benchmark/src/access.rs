@@ -130,6 +130,9 @@ impl Access {
                 .map_err(|error| self.labelled(format!("{}: {error}", file.display())))?,
         };
         let user = self.user.clone().unwrap_or_default();
+        if self.user.is_none() && !password.reveal().is_empty() {
+            return Err(self.labelled("a password needs --user".into()));
+        }
         let ask = || ask_password(&self.labelled("Password: ".into()));
         let credentials = ClientCredentials::of_user(&user, &password, ask);
         // An empty name or password means no login, as in etcd's client.

@@ -10,6 +10,18 @@ use urd_base::files::read_text;
 
 use crate::access::{AGAINST_HEADING, CLUSTER_HEADING};
 
+/// Flags, and others that they override because those say the same in another way.
+const ALTERNATIVES: [(&[&str], &[&str]); 5] = [
+    (&["password", "password-file"], &["password", "password-file"]),
+    (
+        &["against-password", "against-password-file"],
+        &["against-password", "against-password-file"],
+    ),
+    (&["stages"], &["rate", "duration", "total"]),
+    (&["rate"], &["stages"]),
+    (&["ycsb"], &["mix", "key-distribution", "val-size"]),
+];
+
 /// `variable` looks up the environment. The command line overrides the files, and they override the
 /// environment.
 pub(crate) fn expand(
@@ -80,11 +92,26 @@ fn values_of(wanted: &str, words: &[OsString]) -> Vec<OsString> {
 }
 
 /// Adds those of `defaults` that `words` do not set. Limits add up instead, so that none is lost.
-fn add_defaults(words: &mut Vec<OsString>, defaults: Vec<(String, OsString)>) {
-    let is_set = |name: &str| {
-        name != "fail-if" && words.iter().filter_map(|it| split_flag(it)).any(|(it, _)| it == name)
-    };
-    let added = defaults.into_iter().filter(|(name, _)| !is_set(name));
+fn add_defaults(words: &mut Vec<OsString>, mut defaults: Vec<(String, OsString)>) {
+    const LOGINS: [(&str, &str); 2] = [("user", "password"), ("against-user", "against-password")];
+    let mut set = Vec::from_iter(words.iter().filter_map(|word| Some(split_flag(word)?.0)));
+    for (user, password) in LOGINS {
+        let has_password = |user: &OsString| user.as_encoded_bytes().contains(&b':');
+        set.extend(values_of(user, words).iter().any(has_password).then_some(password));
+    }
+    let overriding =
+        ALTERNATIVES.iter().filter(|(flags, _)| flags.iter().any(|it| set.contains(it)));
+    set.extend(Vec::from_iter(overriding.flat_map(|(_, overridden)| *overridden)));
+    // Beside a password, all of `name:password` would be sent as the name, which servers log.
+    for (flag, value) in &mut defaults {
+        if LOGINS.iter().any(|(user, password)| flag == user && set.contains(password))
+            && let Some((name, _)) = value.to_string_lossy().split_once(':')
+        {
+            *value = name.to_owned().into();
+        }
+    }
+    let added =
+        defaults.into_iter().filter(|(name, _)| name == "fail-if" || !set.contains(&&**name));
     let added =
         added.map(|(name, value)| OsString::from_iter([format!("--{name}=").into(), value]));
     words.splice(..0, Vec::from_iter(added));
@@ -179,6 +206,19 @@ mod tests {
         ] {
             assert_eq!(expanded(line, &[]).unwrap(), expected);
         }
+    }
+
+    #[test]
+    fn a_flag_overrides_its_alternatives() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, "rate = 5\nduration = '1s'\nmix = 'put'").unwrap();
+        for login in ["--user a:b", "--user=a --password-file=b"] {
+            let line =
+                format!("load {login} --stages=1s:1 --ycsb=e --file {}", file.path().display());
+            assert_eq!(expanded(&line, &[("BENCHMARK_PASSWORD", "c")]).unwrap(), line);
+        }
+        let words = expanded("put --password-file=c", &[("BENCHMARK_USER", "a:b")]);
+        assert_eq!(words.unwrap(), "put --user=a --password-file=c");
     }
 
     #[test]

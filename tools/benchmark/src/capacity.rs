@@ -170,8 +170,13 @@ fn try_rate(cli: &Cli, cluster: &Cluster, rate: u64) -> Result<(Trial, Benchmark
         return Err(cluster.access.labelled(Vec::from_iter(texts).join("; ")));
     }
     let is_slow = report.has_reached_rate() == Some(false);
-    report.failures = Vec::from_iter(limits.iter().filter_map(|it| it.miss(&report)).chain(errors));
+    let judged = limits.iter().filter(|limit| limit.absent_kind(&report).is_none());
+    report.failures = Vec::from_iter(judged.filter_map(|it| it.miss(&report)).chain(errors));
     report.failures.extend(is_slow.then(|| "the rate was not sustained".to_owned()));
+    let absent = limits.iter().find_map(|limit| limit.absent_kind(&report));
+    if let Some(kind) = absent.filter(|_| report.failures.is_empty()) {
+        return Err(format!("there was no {kind} at a rate of {rate}: raise --duration"));
+    }
     let trial = match report.failures[..] {
         [] => Trial::Held,
         _ if report.never_sent > 0 => Trial::Saturated,

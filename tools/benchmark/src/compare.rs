@@ -2,6 +2,7 @@
 //!
 //! [`urd_tools::ratio`] has the statistics.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 
 use urd_base::files::read_text;
@@ -11,16 +12,16 @@ use urd_tools::statistics::median;
 
 use crate::cli::Cli;
 use crate::scenarios::watching::KIND_EVENT;
-use crate::settings;
 use crate::threshold::Threshold;
+use crate::{settings, stalls};
 
 pub(crate) const THROUGHPUT: &str = "throughput";
 pub(crate) const HITS: &str = "hits";
 const P50: &str = "p50";
 const P99: &str = "p99";
 const SLOWEST: &str = "slowest";
-/// A kind of request with fewer samples in a round is not judged.
-const KIND_SAMPLES_MIN: u64 = 100;
+/// The p99 of a kind of request with fewer samples in a round is not judged.
+const P99_SAMPLES_MIN: u64 = 100;
 
 pub(crate) struct Comparison {
     base_name: String,
@@ -60,11 +61,21 @@ impl Comparison {
     }
 
     /// `other` has the rounds of `--against`.
-    fn metrics(&self, own: &[RoundReport], other: Option<&[RoundReport]>) -> Vec<ComparedMetric> {
-        match &self.stored {
-            Some(stored) => metrics(&stored.rounds, own, Ratio::of_independent, self.tolerance),
-            None => metrics(other.unwrap_or_default(), own, Ratio::of_pairs, self.tolerance),
-        }
+    fn judge(&self, own: &[RoundReport], other: Option<&[RoundReport]>) -> ComparisonReport {
+        let (base, ratio_of): (_, fn(&[f64], &[f64]) -> Ratio) = match &self.stored {
+            Some(stored) => (&stored.rounds[..], Ratio::of_independent),
+            None => (other.unwrap_or_default(), Ratio::of_pairs),
+        };
+        let tolerance = self.tolerance;
+        let metrics = metrics(base, own, ratio_of, tolerance);
+        let stalls =
+            names(own).into_iter().filter(|name| name.ends_with(SLOWEST)).filter_map(|name| {
+                stalls::judge(name, &values_of(name, base), &values_of(name, own), tolerance)
+            });
+        let stalls = Vec::from_iter(stalls);
+        let verdict =
+            stalls.iter().map(|it| it.verdict).fold(verdict(&metrics, tolerance), Ord::max);
+        ComparisonReport { base: self.base_name.clone(), tolerance, verdict, metrics, stalls }
     }
 
     /// Whether this run has more stalls than the base, but too few to rule out chance.
@@ -73,31 +84,32 @@ impl Comparison {
         own: &[RoundReport],
         other: Option<&[RoundReport]>,
     ) -> bool {
-        has_undecided_stalls(&self.metrics(own, other))
+        let comparison = self.judge(own, other);
+        comparison.verdict == Verdict::TooNoisy && !comparison.stalls.is_empty()
     }
 
     /// Adds the baseline to `report`, and the verdict if the results of both sides are sound.
     pub(crate) fn add_to(&self, report: &mut BenchmarkReport, is_sound: bool) {
-        let metrics = self.metrics(&report.rounds, report.base.as_ref().map(|it| &it.rounds[..]));
+        let other = report.base.as_ref().map(|base| &base.rounds[..]);
+        report.comparison = is_sound.then(|| self.judge(&report.rounds, other));
         report.base = report.base.take().or(self.stored.clone().map(Box::new));
-        if !is_sound {
-            return;
+        for name in names(&report.rounds) {
+            let lacks = |it: &ComparisonReport| it.metrics.iter().all(|metric| metric.name != name);
+            if let Some(kind) = kind_of_p50(name).filter(|_| report.comparison.iter().any(lacks)) {
+                report.warnings.push(format!("{kind} is too rare to compare: raise --duration"));
+            }
         }
-        let (base, tolerance) = (self.base_name.clone(), self.tolerance);
-        let verdict = verdict(&metrics, tolerance);
-        if verdict == Verdict::TooNoisy {
-            report.warnings.push(match has_undecided_stalls(&metrics) {
-                true => "this run stalls more than the base, but too rarely to rule out chance: raise --rounds".into(),
-                false => "too noisy to compare: raise --rounds or --tolerance, or use a quieter machine".into(),
+        if let Some(noisy) = report.comparison.as_ref().filter(|it| it.verdict == Verdict::TooNoisy)
+        {
+            report.warnings.push(match noisy.stalls.first().map(stalls::describe) {
+                Some(stalls) => format!("{stalls}, but that may be chance: raise --rounds"),
+                None => {
+                    "too noisy to compare: raise --rounds or --tolerance, or use a quieter machine"
+                        .into()
+                }
             });
         }
-        report.comparison = Some(ComparisonReport { base, tolerance, verdict, metrics });
     }
-}
-
-fn has_undecided_stalls(metrics: &[ComparedMetric]) -> bool {
-    metrics.iter().all(|metric| metric.verdict != Verdict::Worse)
-        && metrics.iter().any(|it| it.name.ends_with(SLOWEST) && it.verdict == Verdict::TooNoisy)
 }
 
 fn read_baseline(cli: &Cli, file: &Path) -> Result<BenchmarkReport, String> {
@@ -113,6 +125,9 @@ fn read_baseline(cli: &Cli, file: &Path) -> Result<BenchmarkReport, String> {
         |round: &RoundReport| [THROUGHPUT, P50, P99].iter().all(|it| round.contains_key(*it));
     if !base.has_only_failed_requests() || !base.rounds.iter().all(is_measured) {
         return Err(format!("that run has failed; {REMEDY}"));
+    }
+    if !base.rounds.iter().all(|round| round.contains_key(SLOWEST)) {
+        return Err(format!("an earlier release has measured it; {REMEDY}"));
     }
     let differences = match cli.workload.name() {
         name if name == base.workload => settings::differences(&base.settings, &cli.settings),
@@ -137,17 +152,15 @@ pub(crate) fn figures(report: &BenchmarkReport) -> RoundReport {
         figures.insert(SLOWEST.into(), report.latency.slowest as f64);
     }
     // With writes, the share of hits would depend on how far the run has got.
-    if report.hits + report.misses > 0 && report.kinds.len() == 1 {
+    if report.hits + report.misses >= report.requests.max(1) {
         figures.insert(HITS.into(), report.hits as f64 / (report.hits + report.misses) as f64);
     }
-    // A single kind would repeat the totals. An event's delay begins at the response to its write, so
-    // slower writes would improve it.
-    let kinds = report.kinds.iter().filter(|kind| {
-        report.kinds.len() > 1 && kind.name != KIND_EVENT && kind.count >= KIND_SAMPLES_MIN
-    });
-    for kind in kinds {
+    // An event's delay begins at the response to its write, so slower writes would improve it.
+    for kind in report.kinds.iter().filter(|kind| kind.name != KIND_EVENT && kind.count > 0) {
         figures.insert(format!("{} {P50}", kind.name), kind.latency.p50 as f64);
-        figures.insert(format!("{} {P99}", kind.name), kind.latency.p99 as f64);
+        if kind.count >= P99_SAMPLES_MIN {
+            figures.insert(format!("{} {P99}", kind.name), kind.latency.p99 as f64);
+        }
         figures.insert(format!("{} {SLOWEST}", kind.name), kind.latency.slowest as f64);
     }
     figures
@@ -159,7 +172,24 @@ fn is_main(name: &str) -> bool {
     name == THROUGHPUT || name == P50
 }
 
-/// Judges the metrics that all rounds have.
+fn kind_of_p50(name: &str) -> Option<&str> {
+    name.strip_suffix(P50)?.strip_suffix(' ')
+}
+
+/// The figures that any round has. Those of a single kind would repeat the totals.
+fn names(rounds: &[RoundReport]) -> BTreeSet<&str> {
+    let mut names = BTreeSet::from_iter(rounds.iter().flat_map(|it| it.keys().map(String::as_str)));
+    if names.iter().filter_map(|name| kind_of_p50(name)).count() == 1 {
+        names.retain(|name| !name.contains(' '));
+    }
+    names
+}
+
+fn values_of(name: &str, rounds: &[RoundReport]) -> Vec<f64> {
+    rounds.iter().filter_map(|round| round.get(name).copied()).collect()
+}
+
+/// Judges the metrics that enough rounds have.
 fn metrics(
     base: &[RoundReport],
     own: &[RoundReport],
@@ -167,13 +197,14 @@ fn metrics(
     tolerance: f64,
 ) -> Vec<ComparedMetric> {
     let judge = |name: &str| {
-        let values =
-            |rounds: &[RoundReport]| rounds.iter().map(|it| it.get(name).copied()).collect();
-        let (base, own): (Vec<f64>, Vec<f64>) = Option::zip(values(base), values(own))?;
-        if name.ends_with(SLOWEST) {
-            return judge_stalls(name, &base, &own, 1.0 + 2.0 * tolerance);
-        }
-        let ratio = ratio_of(&base, &own);
+        let round_count = base.len() + own.len();
+        let (base, own) = (values_of(name, base), values_of(name, own));
+        let ratio = match base.len() + own.len() == round_count {
+            true => ratio_of(&base, &own),
+            // The other rounds had writes.
+            false if name == HITS => return None,
+            false => Some(Ratio::of_independent(&base, &own)).filter(|it| it.high.is_finite())?,
+        };
         let verdict = match name {
             THROUGHPUT => ratio.inverse().verdict(tolerance),
             P50 => ratio.verdict(tolerance),
@@ -190,27 +221,10 @@ fn metrics(
             verdict,
         })
     };
-    let overall = [THROUGHPUT, P50, P99, SLOWEST];
-    let of_kinds = own[0].keys().map(String::as_str).filter(|name| !overall.contains(name));
+    let overall = [THROUGHPUT, P50, P99];
+    let of_kinds =
+        names(own).into_iter().filter(|name| !overall.contains(name) && !name.ends_with(SLOWEST));
     overall.into_iter().chain(of_kinds).filter_map(judge).collect()
-}
-
-/// Stalls that hit a minority of the rounds change no median, so the slowest latencies are judged by
-/// their mean. `limit` is the highest ratio to accept.
-fn judge_stalls(name: &str, base: &[f64], own: &[f64], limit: f64) -> Option<ComparedMetric> {
-    let mean = |values: &[f64]| values.iter().sum::<f64>() / values.len() as f64;
-    let ratio = Ratio::of_means(base, own);
-    // One stall may be an accident of the machine.
-    let worst = own.iter().copied().reduce(f64::max)?;
-    let mean_of_rest = mean(own) - worst / own.len() as f64;
-    let verdict = match ratio.low > limit {
-        true => Verdict::Worse,
-        false if mean_of_rest > 2.0 * limit * mean(base) => Verdict::TooNoisy,
-        false => Verdict::Same,
-    };
-    let metric =
-        ComparedMetric { name: name.into(), base: mean(base), value: mean(own), ratio, verdict };
-    (!base.is_empty()).then_some(metric)
 }
 
 /// A loss in any metric outweighs all gains. A tail nearly always has a wide interval, so its noise
@@ -236,12 +250,12 @@ fn verdict(metrics: &[ComparedMetric], tolerance: f64) -> Verdict {
 
 /// Says in which metrics the run is worse than its base, if in any.
 pub(crate) fn losses(comparison: &ComparisonReport) -> Option<String> {
-    let describe = |ComparedMetric { name, ratio, .. }: &ComparedMetric| {
-        let note = if name.ends_with(SLOWEST) { " (it stalls)" } else { "" };
-        format!("{name} is {:.2} times as high{note}", ratio.estimate)
-    };
-    let worse = comparison.metrics.iter().filter(|metric| metric.verdict == Verdict::Worse);
-    let worse = Vec::from_iter(worse.take(3).map(describe)).join(", ");
+    let metrics = comparison.metrics.iter().filter(|metric| metric.verdict == Verdict::Worse);
+    let metrics =
+        metrics.map(|it| format!("{} is {:.2} times as high", it.name, it.ratio.estimate));
+    let stalls =
+        comparison.stalls.iter().find(|it| it.verdict == Verdict::Worse).map(stalls::describe);
+    let worse = Vec::from_iter(metrics.take(3).chain(stalls)).join(", ");
     (!worse.is_empty()).then(|| format!("worse than the base: {worse}"))
 }
 
@@ -294,34 +308,19 @@ mod tests {
         }
     }
 
-    /// The verdict on clusters that stall in these shares of their rounds, with the further rounds that
-    /// a suspicion causes.
-    fn verdict_on_stalls(seed: u64, shares: [f64; 2]) -> Verdict {
-        let side = |side: u64, count: u64| {
-            let mut rounds = Vec::from_iter(
-                (0..count).flat_map(|it| rounds(6 * seed + 3 * side + it, [1.0; 2])),
-            );
-            for (nth, round) in (0..).zip(&mut rounds) {
-                let stalls = (seeded_random(!(2 * seed + side), nth) as f64)
-                    < shares[side as usize] * u64::MAX as f64;
-                round.insert(SLOWEST.into(), if stalls { 5e8 } else { 2.0 * round[P99] });
+    #[test]
+    fn a_kind_is_judged_by_the_rounds_that_have_it() {
+        let [base, own] = [(0, 1.0), (1, 8.0)].map(|(seed, factor)| {
+            let mut rounds = rounds(seed, [1.0; 2]);
+            for (nth, round) in (seed..).zip(&mut rounds) {
+                let p50 = round[P50];
+                round.insert("get p50".into(), p50);
+                round.extend((nth % 3 > 0).then(|| ("list p50".into(), factor * p50)));
             }
             rounds
-        };
-        let judged = (1..=3)
-            .map(|count| metrics(&side(0, count), &side(1, count), Ratio::of_pairs, TOLERANCE));
-        let judged = Vec::from_iter(judged);
-        verdict(judged.iter().find(|it| !has_undecided_stalls(it)).unwrap_or(&judged[2]), TOLERANCE)
-    }
-
-    #[test]
-    fn stalls_in_a_minority_of_the_rounds_are_found_unless_both_sides_have_them() {
-        let worse = |shares| {
-            (0..100).filter(|seed| verdict_on_stalls(*seed, shares) == Verdict::Worse).count()
-        };
-        assert!(worse([0.0, 0.25]) >= 90, "{}", worse([0.0, 0.25]));
-        for share in [0.0, 0.03, 0.1, 0.3] {
-            assert!(worse([share; 2]) <= 2, "{share}");
-        }
+        });
+        let metrics = metrics(&base, &own, Ratio::of_pairs, TOLERANCE);
+        let worse = metrics.iter().filter(|metric| metric.verdict == Verdict::Worse);
+        assert_eq!(Vec::from_iter(worse.map(|metric| &metric.name)), ["list p50"]);
     }
 }

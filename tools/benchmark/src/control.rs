@@ -1,11 +1,11 @@
-//! Requests beside the load: login, members, status, compaction, hash and clean-up.
+//! Requests beside the load: login, members, status, hash and clean-up.
 
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 use urd_base::error::Rejected;
 use urd_proto::etcdserverpb::{
-    CompactionRequest, CompactionResponse, DeleteRangeRequest, HashKvRequest, HashKvResponse,
-    LeaseRevokeRequest, MemberListRequest, MemberListResponse, RangeRequest, RangeResponse,
+    DeleteRangeRequest, HashKvRequest, HashKvResponse, LeaseRevokeRequest, MemberListRequest,
+    MemberListResponse,
 };
 use urd_proto::keys::prefix_end;
 use urd_tools::grpc::channel::Channel;
@@ -21,7 +21,6 @@ use urd_tools::tls::ClientTls;
 use crate::start::try_join;
 
 const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
-const COMPACT_TIMEOUT: Duration = Duration::from_secs(5);
 const MEMBER_LIST: &str = "/etcdserverpb.Cluster/MemberList";
 const REVOCATIONS_AT_ONCE: usize = 64;
 /// Timeout of a hash or a deletion, which take long over many keys.
@@ -138,23 +137,6 @@ pub(crate) async fn reachable_endpoints(endpoints: &[Endpoint]) -> Result<Vec<En
     } else {
         Ok(reachable)
     }
-}
-
-/// Compacts all but the last `kept_revisions` revisions.
-pub(crate) async fn compact(endpoint: &Endpoint, kept_revisions: i64) -> Result<(), UnaryError> {
-    // Read any key, to get the current revision from the response's header.
-    let range = RangeRequest { key: "foo".into(), ..RangeRequest::default() };
-    let response: RangeResponse =
-        call(endpoint, "/etcdserverpb.KV/Range", &range, COMPACT_TIMEOUT).await?;
-    let revision =
-        response.header.map_or(0, |header| header.revision).saturating_sub(kept_revisions);
-    if revision <= 0 {
-        return Ok(());
-    }
-    let compaction = CompactionRequest { revision, ..CompactionRequest::default() };
-    let path = "/etcdserverpb.KV/Compact";
-    call::<_, CompactionResponse>(endpoint, path, &compaction, COMPACT_TIMEOUT).await?;
-    Ok(())
 }
 
 /// Deletes the keys under `prefix`, and revokes those of `leases` that still exist.

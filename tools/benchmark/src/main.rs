@@ -13,7 +13,7 @@
 //! | [`awaited`], [`record`], [`series`], [`shortfall`] | the open requests, their results, and those without one |
 //! | [`run`], [`start`], [`interrupt`] | connects, starts the threads and adds up |
 //! | [`cluster`], [`shared`], [`rounds`], [`sweep`], [`capacity`] | repeated runs, and runs at several rates |
-//! | [`settings`], [`compare`], [`threshold`], [`verdict`] | the verdict |
+//! | [`settings`], [`compare`], [`stalls`], [`threshold`], [`verdict`] | the verdict |
 //! | [`text`], [`table`], [`sections`], [`mod@report`], [`histogram_log`] | the results as text, as a page with plots, and for other tools |
 //! | [`scenarios`] | the workloads, with one task per client |
 //! | [`failover`] | the choice of another member after a failure |
@@ -49,6 +49,7 @@ mod settings;
 mod shared;
 mod shortfall;
 mod stages;
+mod stalls;
 mod start;
 mod sweep;
 mod table;
@@ -132,6 +133,8 @@ fn benchmark(Plan { cli, mut own, mut base, mode }: Plan) -> Result<Failures, St
     if let Some(base) = &mut base {
         let has_own_login = cli.common.against.has_own_login();
         base.log_in(&cli, &if has_own_login { base.access.credentials()? } else { credentials })?;
+    } else if cli.common.against.has_own_login() {
+        complain("the base's login has no effect without --against");
     }
     if let Some(flag) = cli.workload.compaction_flag() {
         complain(&format!(

@@ -3,7 +3,7 @@
 use std::fmt::{self, Display, Formatter};
 
 use urd_tools::ratio::Ratio;
-use urd_tools::report::{BenchmarkReport, ComparedMetric, Latency};
+use urd_tools::report::{BenchmarkReport, ComparisonReport, Latency};
 
 use crate::compare::{HITS, THROUGHPUT};
 use crate::report::unit::Unit;
@@ -27,9 +27,16 @@ impl Row {
     }
 
     /// The cells under [`JUDGEMENT_HEADINGS`], which are empty if the metric is not judged.
-    pub(crate) fn judgement(&self, metrics: &[ComparedMetric]) -> [String; 3] {
-        let Some(metric) = metrics.iter().find(|metric| metric.name == self.name) else {
-            return Default::default();
+    pub(crate) fn judgement(&self, comparison: Option<&ComparisonReport>) -> [String; 3] {
+        let stalls = comparison.and_then(|it| it.stalls.iter().find(|it| it.name == self.name));
+        let Some(metric) =
+            comparison.and_then(|it| it.metrics.iter().find(|it| it.name == self.name))
+        else {
+            return [
+                String::new(),
+                String::new(),
+                stalls.map_or("", |it| it.verdict.name()).into(),
+            ];
         };
         let Ratio { estimate, low, high } = metric.ratio;
         let number = |ratio: f64| if ratio < 1e9 { format!("{ratio:.2}") } else { "∞".into() };
@@ -85,7 +92,6 @@ pub(crate) struct ComparisonTable<'a>(pub(crate) &'a BenchmarkReport);
 impl Display for ComparisonTable<'_> {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         let Some(base) = &self.0.base else { return Ok(()) };
-        let metrics = self.0.comparison.as_ref().map_or(&[][..], |it| &it.metrics);
         let rows = rows(&[base, self.0]);
         let width = rows.iter().map(|row| row.name.len()).max().unwrap_or(0);
         let mut write = |name: &str, values: &[String], [ratio, interval, verdict]: [String; 3]| {
@@ -97,7 +103,11 @@ impl Display for ComparisonTable<'_> {
         };
         write("metric", &[BASE, THIS_RUN].map(String::from), JUDGEMENT_HEADINGS.map(String::from))?;
         rows.iter().try_for_each(|row| {
-            write(&row.name, &Vec::from_iter(row.cells()), row.judgement(metrics))
+            write(
+                &row.name,
+                &Vec::from_iter(row.cells()),
+                row.judgement(self.0.comparison.as_ref()),
+            )
         })
     }
 }

@@ -124,6 +124,14 @@ impl Threshold {
         !matches!(self.condition, Condition::TooNoisy | Condition::ThroughputBelow(_))
     }
 
+    /// The kind that it limits, if the run had no such request.
+    pub(crate) fn absent_kind(&self, report: &BenchmarkReport) -> Option<&str> {
+        self.kind.as_deref().filter(|kind| {
+            let BenchmarkReport { requests, errors, .. } = report.of_kind(kind);
+            requests + errors + report.never_sent == 0
+        })
+    }
+
     /// Describes how the run has missed the threshold, if it has.
     pub(crate) fn miss(&self, report: &BenchmarkReport) -> Option<String> {
         let measured = match &self.kind {

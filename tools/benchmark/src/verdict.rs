@@ -4,6 +4,7 @@ use urd_tools::report::BenchmarkReport;
 
 use crate::compare;
 use crate::interrupt::{self, INTERRUPTED};
+use crate::shortfall::NEVER_SENT;
 use crate::threshold::Threshold;
 
 const NOTHING_FOUND: &str =
@@ -40,7 +41,11 @@ pub(crate) fn errors_of(report: &BenchmarkReport, thresholds: &[Threshold]) -> V
         report.has_only_failed_requests() && thresholds.iter().any(Threshold::limits_errors);
     let has_errors = errors > 0 && !are_excused;
     let finds_nothing = hits == 0 && misses > 0 && !thresholds.iter().any(Threshold::limits_misses);
+    // Requests that were never sent are only a consequence.
+    let cause =
+        report.error_counts.iter().max_by_key(|(text, count)| (*text != NEVER_SENT, **count));
+    let cause = cause.map(|(text, _)| format!(" ({text})")).unwrap_or_default();
     let errors =
-        has_errors.then(|| format!("{errors} errors; {requests} requests were answered OK"));
+        has_errors.then(|| format!("{errors} errors{cause}; {requests} requests were answered OK"));
     errors.into_iter().chain(finds_nothing.then(|| NOTHING_FOUND.to_owned())).collect()
 }

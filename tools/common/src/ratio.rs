@@ -59,26 +59,6 @@ impl Ratio {
         Self::of(logs.collect(), one * other * (one + other + 1.0) / 12.0)
     }
 
-    /// The ratio of the means, for a metric whose rare high values matter, which ranks ignore. The
-    /// interval has the ratios that scale the base to within the noise of the head. Each round counts
-    /// as noise with its whole value, so it takes seven stalls on one side to decide, however long
-    /// they are.
-    pub fn of_means(base: &[f64], head: &[f64]) -> Ratio {
-        let [(base, base_noise), (head, head_noise)] = [base, head].map(|values| {
-            let shares = values.iter().map(|value| value.max(1.0) / values.len() as f64);
-            let squares: f64 = shares.clone().map(|share| share * share).sum();
-            (shares.sum::<f64>(), DEVIATIONS * DEVIATIONS * squares)
-        });
-        // The roots of (head - ratio * base)² = head_noise + ratio² * base_noise, by Fieller's theorem.
-        let (base_rest, head_rest) = (base * base - base_noise, head * head - head_noise);
-        let root = head * base + ((head * base).powi(2) - base_rest * head_rest).max(0.0).sqrt();
-        Ratio {
-            estimate: head / base,
-            low: head_rest.max(0.0) / root,
-            high: if base_rest > 0.0 { root / base_rest } else { f64::MAX },
-        }
-    }
-
     /// `variance` is that of the test's rank sum. With too few rounds the interval has no bounds.
     fn of(mut logs: Vec<f64>, variance: f64) -> Ratio {
         logs.sort_by(f64::total_cmp);
@@ -143,17 +123,6 @@ mod tests {
                 assert_eq!(of(&[100.0; ROUNDS], &[head; ROUNDS]).verdict(TOLERANCE), verdict);
             }
         }
-    }
-
-    #[test]
-    fn means_are_told_apart_by_the_number_of_stalls() {
-        let with_stalls =
-            |count| Vec::from_iter((0..20).map(|it| if it < count { 1e9 } else { 1e3 }));
-        assert_eq!(Ratio::of_means(&with_stalls(0), &with_stalls(6)).low, 0.0);
-        let ratio = Ratio::of_means(&with_stalls(0), &with_stalls(7));
-        assert!(100.0 < ratio.low && ratio.low < ratio.estimate && ratio.estimate < ratio.high);
-        let inverse = Ratio::of_means(&with_stalls(7), &with_stalls(0));
-        assert!((inverse.high * ratio.low - 1.0).abs() < 1e-6);
     }
 
     #[test]

@@ -125,14 +125,29 @@ pub struct ComparisonReport {
     pub tolerance: f64,
     pub verdict: Verdict,
     pub metrics: Vec<ComparedMetric>,
+    #[serde(default)]
+    pub stalls: Vec<Stalls>,
+}
+
+/// A run has more rounds with a very slow request than its base.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Stalls {
+    /// The figure of the rounds, such as `slowest` or `get slowest`.
+    pub name: String,
+    pub from_ns: u64,
+    /// The rounds in which the figure has reached `from_ns`, and those of the base that came near.
+    pub rounds: u64,
+    pub base_rounds: u64,
+    /// Too noisy if chance may explain the difference.
+    pub verdict: Verdict,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ComparedMetric {
     pub name: String,
-    /// The median of the base's rounds. For `slowest`, the mean.
+    /// The median of the base's rounds.
     pub base: f64,
-    /// The same of this run's rounds.
+    /// The median of this run's rounds.
     pub value: f64,
     /// This run to the base.
     pub ratio: Ratio,

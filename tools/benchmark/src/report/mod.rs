@@ -62,7 +62,11 @@ impl HtmlReport {
                     Timeline::new(measured.map_or(&[], |(_, rounds)| &rounds.finished));
                 let sampler = measured.and_then(|(cluster, _)| cluster.sampler.as_ref());
                 let usage = sampler.map(|sampler| sampler.usage(&spans)).unwrap_or_default();
-                ReportedRun::new(name.into(), report.clone(), timeline, usage)
+                let mut run = ReportedRun::new(name.into(), report.clone(), timeline, usage);
+                if measured.is_none() {
+                    run.setup.mark_as_baseline();
+                }
+                run
             };
         let file_name = self.file.file_stem().unwrap_or_default().to_string_lossy();
         let run =

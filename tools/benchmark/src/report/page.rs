@@ -243,7 +243,7 @@ fn render_figures(report: &BenchmarkReport, runs: &[&ReportedRun]) -> String {
     }));
     let render_row = |row: &Row| {
         let judgement = match (&report.comparison, &row.values[..]) {
-            (Some(comparison), _) => row.judgement(&comparison.metrics).into(),
+            (Some(comparison), _) => row.judgement(Some(comparison)).into(),
             (None, &[Some(first), Some(second)]) if first > 0.0 => {
                 vec![format_ratio(second / first)]
             }

@@ -32,6 +32,13 @@ impl RunSetup {
             started: started.format("%-d %B %Y, %H:%M UTC").to_string(),
         }
     }
+
+    /// A baseline's file has only the start time.
+    pub(crate) fn mark_as_baseline(&mut self) {
+        for text in [&mut self.command, &mut self.version, &mut self.machine] {
+            *text = "not recorded".into();
+        }
+    }
 }
 
 fn command_line_without_secrets(words: impl Iterator<Item = String>) -> String {

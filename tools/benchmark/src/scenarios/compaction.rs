@@ -3,11 +3,13 @@
 use std::time::{Duration, Instant};
 
 use clap::Args;
+use urd_base::error::Rejected;
+use urd_proto::etcdserverpb::{CompactionRequest, CompactionResponse, RangeResponse};
 use urd_tools::flags::duration;
 use urd_tools::runtime::Timer;
 
-use super::thread::ScenarioThread;
-use crate::control;
+use super::messages::get;
+use super::thread::{Method, ScenarioThread};
 
 #[derive(Clone, Copy, Debug, Default, Args)]
 pub(crate) struct CompactionArgs {
@@ -22,24 +24,30 @@ pub(crate) struct CompactionArgs {
 impl CompactionArgs {
     /// Compacts on the first thread, and counts the errors. Never returns: the caller races it against
     /// the load.
-    pub(super) async fn run(self, thread: &ScenarioThread) {
+    pub(super) async fn run(self, thread: &ScenarioThread, prefix: &str) {
         if thread.index > 0 || self.compact_interval.is_zero() {
             return std::future::pending().await;
         }
         loop {
             wait_for_compaction(thread, self.compact_interval).await;
-            let Err(error) =
-                control::compact(&thread.first_endpoint, self.compact_index_delta).await
-            else {
-                continue;
-            };
-            let (now_ns, text) = (thread.schedule.now_ns(), format!("compaction: {error}"));
-            let mut measurements = thread.measurements.borrow_mut();
-            if thread.tolerates(&error) {
-                measurements.record_tolerated_error(now_ns, text);
-            } else {
-                measurements.record_error(None, now_ns, text);
+            if let Err(error) = self.compact(thread, prefix).await {
+                let (now_ns, text) = (thread.schedule.now_ns(), format!("compaction: {error}"));
+                thread.measurements.borrow_mut().record_error(None, now_ns, text);
             }
+        }
+    }
+
+    async fn compact(self, thread: &ScenarioThread, prefix: &str) -> Result<(), String> {
+        let (channel, any_key) = (thread.channel(0), get(format!("{prefix}revision").into()));
+        let (read, _): (RangeResponse, _) = thread.call(&channel, Method::Range, &any_key).await?;
+        let revision = read.header.map_or(0, |header| header.revision) - self.compact_index_delta;
+        if revision <= 0 {
+            return Ok(());
+        }
+        let request = CompactionRequest { revision, ..CompactionRequest::default() };
+        match thread.call::<_, CompactionResponse>(&channel, Method::Compact, &request).await {
+            Err(error) if !error.ends_with(Rejected::Compacted.text()) => Err(error),
+            _ => Ok(()),
         }
     }
 }

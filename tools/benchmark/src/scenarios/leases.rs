@@ -1,8 +1,8 @@
 //! The leases that workloads grant.
 
-use std::cell::Cell;
 use std::time::{Duration, Instant};
 
+use tokio::sync::Mutex;
 use urd_proto::etcdserverpb::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseRevokeRequest, LeaseRevokeResponse,
 };
@@ -39,7 +39,7 @@ pub(super) async fn grant_lease(
 
 /// A lease that several keys share, as Kubernetes' Event objects do.
 #[derive(Default)]
-pub(super) struct SharedLease(Cell<Option<LeaseUse>>);
+pub(super) struct SharedLease(Mutex<Option<LeaseUse>>);
 
 #[derive(Clone, Copy)]
 struct LeaseUse {
@@ -58,7 +58,8 @@ impl SharedLease {
     ) -> Result<i64, String> {
         let has_room =
             |it: &LeaseUse| it.keys < SHARING_KEYS_MAX && it.granted_at.elapsed() < shared_for;
-        let lease = match self.0.get().filter(has_room) {
+        let mut current = self.0.lock().await;
+        let lease = match current.filter(has_room) {
             Some(lease) => lease,
             None => {
                 let granted_at = Instant::now();
@@ -69,7 +70,7 @@ impl SharedLease {
                 }
             }
         };
-        self.0.set(Some(LeaseUse { keys: lease.keys + 1, ..lease }));
+        *current = Some(LeaseUse { keys: lease.keys + 1, ..lease });
         Ok(lease.id)
     }
 }

@@ -29,6 +29,15 @@ pub(crate) struct Description {
     pub(super) compaction: CompactionArgs,
 }
 
+impl Description {
+    /// Whether it writes keys that another run may have loaded with other values.
+    pub(super) fn outdates_loaded_keys(&self) -> bool {
+        let overwrites =
+            self.mix.has(&Action::Put { lease: 0 }) || self.mix.has(&Action::CompareAndSwap);
+        overwrites && self.loading.is_none() && self.keys.spelling == Spelling::Digits
+    }
+}
+
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Action {
     /// This request, with the chosen key in place of its own.

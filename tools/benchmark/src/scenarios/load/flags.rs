@@ -145,6 +145,11 @@ impl LoadArgs {
         if sizes.max() > VALUE_BYTES_MAX {
             return Err(format!("--val-size must be at most {VALUE_BYTES_MAX}"));
         }
+        if self.skip_loading && mix.has(&Action::Insert) {
+            return Err(
+                "inserts would overwrite those of earlier runs: leave out --skip-loading".into()
+            );
+        }
         if self.list_size.min() == 0 {
             return Err("--list-size must be at least 1".into());
         }

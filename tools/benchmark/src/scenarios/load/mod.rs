@@ -17,7 +17,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 
 use futures_lite::FutureExt;
-use urd_proto::etcdserverpb::{PutResponse, RangeRequest, RangeResponse, WatchCreateRequest};
+use urd_proto::etcdserverpb::{
+    DeleteRangeRequest, DeleteRangeResponse, PutResponse, RangeRequest, RangeResponse,
+    WatchCreateRequest,
+};
 use urd_tools::grpc::resumer::Resumer;
 use urd_tools::runtime::Timer;
 
@@ -35,6 +38,9 @@ use super::watching::{
 use super::{Scenario, ScenarioFuture};
 use crate::schedule::ScheduledRequest;
 
+/// The key that describes the loaded keys.
+const MARK: &str = "description";
+
 pub(crate) struct Load {
     description: Arc<Description>,
     /// `None` without watchers.
@@ -51,7 +57,7 @@ impl Load {
     /// Writes the keys, unless an earlier run has left them and a mark with their `settings`.
     async fn load_keys(&self, thread: &Rc<ScenarioThread>, settings: &str) -> Result<(), String> {
         let Description { mix, keys, values, .. } = &*self.description;
-        let (channel, mark) = (thread.channel(0), keys.other("description"));
+        let (channel, mark) = (thread.channel(0), keys.other(MARK));
         let keeps_keys = !mix.has(&Action::Insert) && !mix.has(&Action::Delete);
         let all =
             RangeRequest { range_end: keys.end(), count_only: true, ..get(keys.prefix.into()) };
@@ -78,6 +84,12 @@ impl Load {
     /// Returns this thread's watch streams.
     async fn prepare(&self, thread: &Rc<ScenarioThread>) -> Result<Vec<WatchStream>, String> {
         let Description { loading, watchers, keys, .. } = &*self.description;
+        if thread.index == 0 && self.description.outdates_loaded_keys() {
+            let mark =
+                DeleteRangeRequest { key: keys.other(MARK), ..DeleteRangeRequest::default() };
+            let channel = thread.channel(0);
+            thread.call::<_, DeleteRangeResponse>(&channel, Method::DeleteRange, &mark).await?;
+        }
         while let Some(settings) =
             loading.as_ref().filter(|_| !thread.shared.is_loaded.load(SeqCst))
         {
@@ -123,7 +135,8 @@ impl Load {
                 Box::pin(operator.perform(&operation.action, &client.channel, request)).await;
             thread.record_outcome(operation.kind, client, &request, outcome)
         };
-        thread.run_load(send).or(self.description.compaction.run(thread)).await;
+        let Description { compaction, keys, .. } = &*self.description;
+        thread.run_load(send).or(compaction.run(thread, keys.prefix)).await;
     }
 }
 

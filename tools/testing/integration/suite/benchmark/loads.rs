@@ -24,6 +24,7 @@ fn every_operation_of_a_mix_has_its_effect_and_its_events(program: Program) {
         assert_eq!(count(client, prefix_request("benchmark-load/0")).await, 150 + kinds["insert"]);
         let leased =
             client.range(prefix_request("benchmark-load/leased/")).await.expect("range").kvs;
+        assert_eq!(kinds["lease-grant"], 4, "one for each thread and round");
         assert!(!leased.is_empty() && leased.iter().all(|pair| pair.lease != 0));
         for kind in report.0["kinds"].as_array().expect("kinds") {
             let seconds = kind["over_time"].as_array().expect("seconds");
@@ -48,7 +49,40 @@ fn ycsb_finds_every_key(program: Program) {
     });
 }
 
-test_both_servers!(every_operation_of_a_mix_has_its_effect_and_its_events, ycsb_finds_every_key);
+fn a_compaction_with_nothing_new_is_no_error(program: Program) {
+    let line = "load --mix=get --key-space-size=3 --rate=20 --total=10 --compact-interval=50ms \
+                --compact-index-delta=0";
+    assert_eq!(report(&Server::start_fresh(program), line).0["errors"], 0);
+}
+
+test_both_servers!(
+    every_operation_of_a_mix_has_its_effect_and_its_events,
+    ycsb_finds_every_key,
+    a_compaction_with_nothing_new_is_no_error
+);
+
+#[test]
+fn keys_are_loaded_again_after_another_load_has_written_them() {
+    let server = Server::start_fresh(Program::Subject);
+    let line = "load --key-space-size=5 --total=5 --mix=get";
+    let loaded = || report(&server, line).0["counters"]["loaded-keys"].as_u64();
+    assert_eq!([loaded(), loaded()], [Some(5), None]);
+    report(&server, &format!("{line},put=99 --skip-loading --val-size=9"));
+    assert_eq!(loaded(), Some(5));
+}
+
+#[test]
+fn fewer_hits_are_worse_in_any_mix_of_reads() {
+    let [own, base] = [(); 2].map(|()| Server::start_fresh(Program::Subject));
+    let line = "load --key-space-size=100 --total=20 --mix=get,list --list-size=1";
+    report(&base, line);
+    report(&own, &format!("{line} --key-space-size=10"));
+    let flags = format!("--skip-loading --rounds=9 --against={} --output=json", base.endpoint());
+    let report: Value =
+        serde_json::from_str(&run(&own, &format!("{line} {flags}")).stdout).expect("JSON");
+    let mut metrics = report["comparison"]["metrics"].as_array().expect("metrics").iter();
+    assert!(metrics.any(|it| it["name"] == "hits" && it["verdict"] == "worse"), "{report}");
+}
 
 #[test]
 fn rounds_sweeps_and_the_warm_up_continue_the_keys_and_a_seed_repeats_them() {
