@@ -310,7 +310,7 @@ mod tests {
 
     #[test]
     fn a_kind_is_judged_by_the_rounds_that_have_it() {
-        let [base, own] = [(0, 1.0), (1, 8.0)].map(|(seed, factor)| {
+        let [base, own] = [(0_u64, 1.0), (1, 8.0)].map(|(seed, factor)| {
             let mut rounds = rounds(seed, [1.0; 2]);
             for (nth, round) in (seed..).zip(&mut rounds) {
                 let p50 = round[P50];

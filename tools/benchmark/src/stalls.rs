@@ -53,7 +53,7 @@ mod tests {
         let [base, own] = [0, 1].map(|side: u64| {
             let random =
                 |nth| seeded_random(seeded_random(seed, side), nth) as f64 / u64::MAX as f64;
-            let slowest = |nth| {
+            let slowest = |nth: u64| {
                 if random(2 * nth) < shares[side as usize] {
                     500.0
                 } else {
