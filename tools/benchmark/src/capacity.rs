@@ -37,29 +37,50 @@ struct Search {
     /// `None` once the search has ended.
     rate: Option<u64>,
     highest_held: Option<u64>,
-    lowest_failed: Option<u64>,
+    /// In descending order, and all above `highest_held`.
+    failed: Vec<u64>,
+    /// The rates that have held since one has failed.
+    held_in_a_row: u32,
     /// The trials so far at `rate`.
     trials: Vec<Trial>,
 }
 
 impl Search {
     fn new(rate: u64) -> Search {
-        Search { rate: Some(rate), highest_held: None, lowest_failed: None, trials: Vec::new() }
+        Search {
+            rate: Some(rate),
+            highest_held: None,
+            failed: Vec::new(),
+            held_in_a_row: 0,
+            trials: Vec::new(),
+        }
     }
 
-    /// One hiccup of a machine must not decide the search, so two successes outweigh a failure.
+    fn lowest_failed(&self) -> Option<u64> {
+        self.failed.last().copied()
+    }
+
+    /// A hiccup of a machine must not decide the search. So two successes outweigh a failure, and a
+    /// rate is tried again at the end if all rates up to it have held since.
     fn record(&mut self, trial: Trial) {
         self.trials.push(trial);
-        match self.trials[..] {
-            [Trial::Failed] | [Trial::Failed, Trial::Held] => return,
-            [.., Trial::Held] => self.highest_held = self.rate,
-            _ => self.lowest_failed = self.rate,
+        if matches!(self.trials[..], [Trial::Failed] | [Trial::Failed, Trial::Held]) {
+            return;
         }
         self.trials.clear();
-        self.rate = match (self.highest_held, self.lowest_failed) {
+        self.failed.retain(|failed| Some(*failed) != self.rate);
+        if trial == Trial::Held {
+            self.highest_held = self.rate;
+            self.held_in_a_row += 1;
+        } else {
+            self.failed.extend(self.rate);
+            self.held_in_a_row = 0;
+        }
+        self.rate = match (self.highest_held, self.lowest_failed()) {
             (Some(held), Some(failed)) => {
                 let middle = (held as f64 * failed as f64).sqrt() as u64;
-                (failed as f64 > PRECISION * held as f64 && middle > held).then_some(middle)
+                let is_open = failed as f64 > PRECISION * held as f64 && middle > held;
+                is_open.then_some(middle).or((self.held_in_a_row >= 3).then_some(failed))
             }
             (Some(held), None) => held.checked_mul(STEP),
             (None, failed) => failed.map(|failed| failed / STEP).filter(|rate| *rate >= RATE_MIN),
@@ -128,7 +149,7 @@ pub(crate) fn run(
         let capacity = search.highest_held.unwrap_or(0);
         let bound = if search.rate.is_some() { "at least " } else { "" };
         print_text(&format!("\nCapacity of {name}: {bound}{capacity} requests per second"))?;
-        let limiting = runs.iter_mut().rfind(|run| Some(run.rate) == search.lowest_failed);
+        let limiting = runs.iter_mut().rfind(|run| Some(run.rate) == search.lowest_failed());
         for warning in limiting.iter().flat_map(|run| &run.warnings) {
             complain(&format!("{name}, just above its capacity: {warning}"));
         }
@@ -199,11 +220,11 @@ fn shortfall(report: &CapacityReport, tolerance: f64) -> Option<String> {
 mod tests {
     use super::*;
 
-    /// The result and the number of trials, if the trial with the number `hiccup` fails by accident.
-    fn search(capacity: u64, hiccup: usize) -> (u64, usize) {
+    /// The result and the number of trials, if the trials in `hiccup` fail by accident.
+    fn search(capacity: u64, hiccup: std::ops::Range<usize>) -> (u64, usize) {
         let (mut search, mut trials) = (Search::new(FIRST_RATE_DEFAULT), 0);
         while let Some(rate) = search.rate {
-            search.record(if rate <= capacity && trials != hiccup {
+            search.record(if rate <= capacity && !hiccup.contains(&trials) {
                 Trial::Held
             } else {
                 Trial::Failed
@@ -217,12 +238,13 @@ mod tests {
     fn the_capacity_is_found_despite_one_hiccup() {
         for capacity in [15, 16, 999, 1000, 1001, 27_182, 3_141_592] {
             for hiccup in 0..20 {
-                let (found, trials) = search(capacity, hiccup);
+                let (found, trials) = search(capacity, hiccup..hiccup + 1);
                 let is_close =
                     found <= capacity && found as f64 * PRECISION + 1.0 > capacity as f64;
-                assert!(is_close && trials <= 22, "{capacity}: {found} after {trials}");
+                assert!(is_close && trials <= 24, "{capacity}: {found} after {trials}");
             }
         }
-        assert_eq!(search(9, usize::MAX).0, 0);
+        assert_eq!(search(9, 0..0).0, 0);
+        assert!(search(20_000, 0..2).0 > 19_000, "a slow beginning is no limit");
     }
 }
