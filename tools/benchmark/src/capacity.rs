@@ -39,29 +39,21 @@ struct Search {
     highest_held: Option<u64>,
     /// In descending order, and all above `highest_held`.
     failed: Vec<u64>,
-    /// The rates that have held since one has failed.
-    held_in_a_row: u32,
     /// The trials so far at `rate`.
     trials: Vec<Trial>,
 }
 
 impl Search {
     fn new(rate: u64) -> Search {
-        Search {
-            rate: Some(rate),
-            highest_held: None,
-            failed: Vec::new(),
-            held_in_a_row: 0,
-            trials: Vec::new(),
-        }
+        Search { rate: Some(rate), highest_held: None, failed: Vec::new(), trials: Vec::new() }
     }
 
     fn lowest_failed(&self) -> Option<u64> {
         self.failed.last().copied()
     }
 
-    /// A hiccup of a machine must not decide the search. So two successes outweigh a failure, and a
-    /// rate is tried again at the end if all rates up to it have held since.
+    /// A hiccup of a machine must not decide the search. So two successes outweigh a failure, and the
+    /// search ends only with a trial that fails.
     fn record(&mut self, trial: Trial) {
         self.trials.push(trial);
         if matches!(self.trials[..], [Trial::Failed] | [Trial::Failed, Trial::Held]) {
@@ -71,16 +63,14 @@ impl Search {
         self.failed.retain(|failed| Some(*failed) != self.rate);
         if trial == Trial::Held {
             self.highest_held = self.rate;
-            self.held_in_a_row += 1;
         } else {
             self.failed.extend(self.rate);
-            self.held_in_a_row = 0;
         }
         self.rate = match (self.highest_held, self.lowest_failed()) {
             (Some(held), Some(failed)) => {
                 let middle = (held as f64 * failed as f64).sqrt() as u64;
                 let is_open = failed as f64 > PRECISION * held as f64 && middle > held;
-                is_open.then_some(middle).or((self.held_in_a_row >= 3).then_some(failed))
+                is_open.then_some(middle).or((trial == Trial::Held).then_some(failed))
             }
             (Some(held), None) => held.checked_mul(STEP),
             (None, failed) => failed.map(|failed| failed / STEP).filter(|rate| *rate >= RATE_MIN),
@@ -241,10 +231,15 @@ mod tests {
                 let (found, trials) = search(capacity, hiccup..hiccup + 1);
                 let is_close =
                     found <= capacity && found as f64 * PRECISION + 1.0 > capacity as f64;
-                assert!(is_close && trials <= 24, "{capacity}: {found} after {trials}");
+                assert!(is_close && trials <= 28, "{capacity}: {found} after {trials}");
             }
         }
         assert_eq!(search(9, 0..0).0, 0);
-        assert!(search(20_000, 0..2).0 > 19_000, "a slow beginning is no limit");
+        for first in 0..8 {
+            assert!(
+                search(20_000, first..first + 2).0 > 18_200,
+                "two failures from trial {first} on"
+            );
+        }
     }
 }

@@ -23,6 +23,8 @@ const SLOWEST: &str = "slowest";
 /// The p99 of a kind of request with fewer samples in a round is not judged.
 const P99_SAMPLES_MIN: u64 = 100;
 
+type RatioOf = fn(&[f64], &[f64]) -> Ratio;
+
 pub(crate) struct Comparison {
     base_name: String,
     /// The report in `--baseline`. `None` with `--against`.
@@ -62,7 +64,7 @@ impl Comparison {
 
     /// `other` has the rounds of `--against`.
     fn judge(&self, own: &[RoundReport], other: Option<&[RoundReport]>) -> ComparisonReport {
-        let (base, ratio_of): (_, fn(&[f64], &[f64]) -> Ratio) = match &self.stored {
+        let (base, ratio_of): (_, RatioOf) = match &self.stored {
             Some(stored) => (&stored.rounds[..], Ratio::of_independent),
             None => (other.unwrap_or_default(), Ratio::of_pairs),
         };
@@ -102,7 +104,9 @@ impl Comparison {
         if let Some(noisy) = report.comparison.as_ref().filter(|it| it.verdict == Verdict::TooNoisy)
         {
             report.warnings.push(match noisy.stalls.first().map(stalls::describe) {
-                Some(stalls) => format!("{stalls}, but that may be chance: raise --rounds"),
+                Some(stalls) => {
+                    format!("{stalls}, but that may be chance: raise --rounds on both sides")
+                }
                 None => {
                     "too noisy to compare: raise --rounds or --tolerance, or use a quieter machine"
                         .into()
@@ -193,7 +197,7 @@ fn values_of(name: &str, rounds: &[RoundReport]) -> Vec<f64> {
 fn metrics(
     base: &[RoundReport],
     own: &[RoundReport],
-    ratio_of: fn(&[f64], &[f64]) -> Ratio,
+    ratio_of: RatioOf,
     tolerance: f64,
 ) -> Vec<ComparedMetric> {
     let judge = |name: &str| {

@@ -1,38 +1,53 @@
 //! Finds stalls that hit only some rounds, and so change no median.
 //!
 //! The slowest requests of all rounds are ranked together, with those of the base multiplied by a
-//! margin. If both sides stall alike, the base has at least its share of the top ranks. That is a sign
-//! test, which assumes nothing about how long stalls are.
+//! margin. If both sides stall alike, the base has at least its share of the top ranks. That is
+//! Fisher's exact test, which assumes nothing about how long stalls are.
 
 use urd_tools::ratio::Verdict;
 use urd_tools::report::Stalls;
 
 use crate::report::unit::Unit;
 
-/// Standard deviations that chance reaches once in 200. It takes seven stalls against none.
-const PROOF: f64 = 2.576;
+/// With equally many rounds, it takes seven stalls against none.
+const PROOF: f64 = 0.01;
+/// Fewer may be accidents of the machine, however long a baseline is.
+const STALLS_MIN: u64 = 3;
 /// Two stalls against none, or four against one.
-const SUSPICION: f64 = 1.3;
+const SUSPICION: f64 = 0.25;
+
+/// The chance that a random choice of `top` rounds has at least `count` of the `own` ones.
+fn chance(count: u64, top: u64, own: u64, base: u64) -> f64 {
+    let ln_choices = |of: u64, chosen: u64| -> f64 {
+        (0..chosen).map(|nth| (of.saturating_sub(nth) as f64 / (nth + 1) as f64).ln()).sum()
+    };
+    let all = ln_choices(own + base, top);
+    (count..=top).map(|it| (ln_choices(own, it) + ln_choices(base, top - it) - all).exp()).sum()
+}
 
 /// `base` and `own` have the slowest latency of each round. `None` if `own` has no more stalls than
 /// chance easily explains.
 pub(crate) fn judge(name: &str, base: &[f64], own: &[f64], tolerance: f64) -> Option<Stalls> {
     let margin = 2.0 * (1.0 + 2.0 * tolerance);
-    let weight = own.len() as f64 / base.len().max(1) as f64;
     let from = |bound: f64| {
         let rounds = own.iter().filter(|it| **it >= bound).count() as u64;
         let base_rounds = base.iter().filter(|it| **it * margin >= bound).count() as u64;
-        let (count, base_count) = (rounds as f64, base_rounds as f64);
-        let deviations = (count - weight * base_count) / (weight * (count + base_count)).sqrt();
-        let verdict = if deviations >= PROOF { Verdict::Worse } else { Verdict::TooNoisy };
-        (
-            deviations,
+        // Otherwise the base has its share.
+        (rounds * base.len() as u64 > base_rounds * own.len() as u64).then_some(())?;
+        let chance = chance(rounds, rounds + base_rounds, own.len() as u64, base.len() as u64);
+        let verdict = if chance <= PROOF && rounds >= STALLS_MIN {
+            Verdict::Worse
+        } else {
+            Verdict::TooNoisy
+        };
+        Some((
+            chance,
             Stalls { name: name.into(), from_ns: bound as u64, rounds, base_rounds, verdict },
-        )
+        ))
     };
     let clearest =
-        own.iter().map(|bound| from(*bound)).max_by(|one, other| one.0.total_cmp(&other.0));
-    clearest.filter(|(deviations, _)| *deviations >= SUSPICION).map(|(_, stalls)| stalls)
+        own.iter().filter_map(|bound| from(*bound)).min_by(|one, other| one.0.total_cmp(&other.0));
+    clearest.filter(|(chance, _)| *chance <= SUSPICION).map(|(_, stalls)| stalls)
 }
 
 pub(crate) fn describe(Stalls { name, from_ns, rounds, base_rounds, .. }: &Stalls) -> String {
@@ -70,6 +85,17 @@ mod tests {
             .into_iter()
             .find(|it| *it != Some(Verdict::TooNoisy))
             .unwrap_or(after(60))
+    }
+
+    #[test]
+    fn one_stall_proves_nothing_however_long_the_base_is() {
+        assert!((chance(7, 7, 20, 20) - 77_520.0 / 18_643_560.0).abs() < 1e-9);
+        let mut own = [1.0; 9];
+        own[0] = 500.0;
+        assert_eq!(
+            judge("", &[1.0; 2000], &own, 0.1).map(|it| it.verdict),
+            Some(Verdict::TooNoisy)
+        );
     }
 
     #[test]

@@ -132,9 +132,11 @@ pub(crate) struct LoadClient {
 
 /// Something that each client of a thread keeps for each connection that it uses, such as a stream.
 pub(crate) struct PerRoute<T> {
-    kept: Vec<Cell<Option<(Rc<Channel>, T)>>>,
+    kept: Vec<Cell<Option<OnChannel<T>>>>,
     group_size: usize,
 }
+
+type OnChannel<T> = (Rc<Channel>, T);
 
 impl<T> PerRoute<T> {
     pub(crate) fn new(thread: &ScenarioThread) -> PerRoute<T> {

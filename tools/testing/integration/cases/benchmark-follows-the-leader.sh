@@ -3,7 +3,8 @@
 . "$(dirname "$0")/preamble.sh"
 PATIENT=--election-timeout=5000
 start_members 012
-WAIT_SECONDS=90 eventually are_ready 0 1 2 && eventually elect 0 || wrong "no cluster: $(last_words "$T/m0.log")"
+WAIT_SECONDS=90 eventually are_ready 0 1 2 || wrong "no cluster: $(last_words "$T/m0.log")"
+eventually elect 0 || wrong "no leader: $(last_words "$T/m0.log")"
 has_calls() { [ "$(metric "$1" grpc_server_msg_received_total | awk -v name="\"$2\"" 'index($0, name) { sum += $NF } END { print sum + 0 }')" -gt 10 ]; }
 
 for load in put:Put lease-keepalive:LeaseKeepAlive; do

@@ -25,7 +25,8 @@ loads=('load --mix get,put,insert,delete,list,cas,leased-put --watchers 1 --key-
     'gateway put --total 5' 'fairness --half 100ms --listers 1 --keys 5' 'kubernetes --objects 5 --total 40 --event-weight 50')
 for flags in '--user bench:sesame --prefix /team/' '--user root:secret'; do
     for load in "${loads[@]}"; do
-        "$BIN/benchmark" $flags --clean-up $load >"$T/out" 2>&1 || wrong "$flags $load: $(tail -n 3 "$T/out" | xargs)"
+        read -ra words <<<"$flags --clean-up $load"
+        "$BIN/benchmark" "${words[@]}" >"$T/out" 2>&1 || wrong "$flags $load: $(tail -n 3 "$T/out" | xargs)"
     done
     [ "$(contents)" = "$before" ] || wrong "$flags: keys or leases have changed: $(contents | xargs)"
 done
