@@ -128,17 +128,7 @@ impl NewMember {
         build: impl FnOnce(&mut dyn FnMut(&mut Engine) -> io::Result<()>) -> Result<Store, E>,
     ) -> Result<Store, E> {
         let disk = self.disk()?;
-        build(&mut |engine| {
-            if !engine.is_write_buffer_full() {
-                return Ok(());
-            }
-            block_on(engine.checkpoint_if_full(&disk)).map_err(|failure| match failure {
-                urd_engine::EngineError::Full { .. } => {
-                    io::Error::new(io::ErrorKind::StorageFull, failure)
-                }
-                failure => io::Error::other(failure),
-            })
-        })
+        build(&mut |engine| checkpoint_if_full(engine, &disk))
     }
 
     /// The directory of the future store, for the engine's jobs.
@@ -314,6 +304,17 @@ async fn write_log(
     let payloads: Vec<_> =
         entries.iter().zip(&heads).map(|(it, head)| [&head[..], &it.data]).collect();
     entry::write_log(disk, options, applied, hard_state, &payloads).await
+}
+
+/// Frees the memory of an engine that is being filled.
+pub fn checkpoint_if_full(engine: &mut Engine, disk: &PlainDisk) -> io::Result<()> {
+    if !engine.is_write_buffer_full() {
+        return Ok(());
+    }
+    block_on(engine.checkpoint_if_full(disk)).map_err(|failure| match failure {
+        urd_engine::EngineError::Full { .. } => io::Error::new(io::ErrorKind::StorageFull, failure),
+        failure => io::Error::other(failure),
+    })
 }
 
 #[cfg(test)]

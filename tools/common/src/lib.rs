@@ -15,6 +15,7 @@
 pub mod certificates;
 pub mod columns;
 pub mod curve;
+pub mod export;
 pub mod flags;
 pub mod grpc;
 pub mod http;

@@ -22,3 +22,22 @@ pub(crate) fn print(text: impl AsRef<[u8]>) -> Result<(), Failure> {
 pub(crate) fn print_report(text: impl AsRef<[u8]>) -> Result<(), Failure> {
     Ok(output::print(text)?)
 }
+
+/// Collects many small texts for [`print()`].
+#[derive(Default)]
+pub(crate) struct BufferedOutput(Vec<u8>);
+
+impl BufferedOutput {
+    /// Where to append the next text.
+    pub(crate) fn buffer(&mut self) -> Result<&mut Vec<u8>, Failure> {
+        if self.0.len() >= 64 << 10 {
+            print(&self.0)?;
+            self.0.clear();
+        }
+        Ok(&mut self.0)
+    }
+
+    pub(crate) fn finish(self) -> Result<(), Failure> {
+        print(self.0)
+    }
+}

@@ -84,11 +84,7 @@ pub(crate) fn run_restore(args: &RestoreArgs, out: &mut impl Write) -> Result<()
     if args.list {
         return print_ranges(&archive, Format::Simple, out);
     }
-    let restore_point = match (args.to_revision, args.to_time) {
-        (Some(revision), _) => catalogue::RestoreTarget::Revision(Revision(revision)),
-        (None, Some(time)) => catalogue::RestoreTarget::Time(check_time(&archive, time)?),
-        (None, None) => catalogue::RestoreTarget::Newest,
-    };
+    let restore_point = restore_target(&archive, args.to_revision, args.to_time)?;
     // Check that the archive has the revision or time before any directory is created.
     plan(&archive, restore_point)?;
     warn_of_skipped(&archive);
@@ -107,10 +103,22 @@ pub(crate) fn run_restore(args: &RestoreArgs, out: &mut impl Write) -> Result<()
     Ok(writeln!(out, "restored revision {revision} of {time} with {keys} keys to {data_dir}")?)
 }
 
+pub(crate) fn restore_target(
+    archive: &ArchiveSource,
+    revision: Option<i64>,
+    time: Option<UtcTime>,
+) -> Result<catalogue::RestoreTarget, Failure> {
+    Ok(match (revision, time) {
+        (Some(revision), _) => catalogue::RestoreTarget::Revision(Revision(revision)),
+        (None, Some(time)) => catalogue::RestoreTarget::Time(check_time(archive, time)?),
+        (None, None) => catalogue::RestoreTarget::Newest,
+    })
+}
+
 /// Refuses a time in the future, and warns of one after the end of the archive.
 fn check_time(archive: &ArchiveSource, time: UtcTime) -> Result<UtcTime, Failure> {
     if time > UtcTime::now() {
-        return Err(Failure::Unusable(format!("--to-time {time} is in the future")));
+        return Err(Failure::Unusable(format!("the time {time} is in the future")));
     }
     if let Some(end) = archive.newest_span().map(|span| span.end().time)
         && end < time

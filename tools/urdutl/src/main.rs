@@ -24,6 +24,7 @@ mod export;
 mod failure;
 mod hashkv;
 mod import;
+mod keys;
 mod member;
 mod output;
 mod revert;
@@ -84,6 +85,7 @@ enum Command {
     Export(export::Args),
     Hashkv(hashkv::Args),
     Import(import::Args),
+    Keys(keys::Args),
     Revert(revert::Args),
     /// Print the status of a backup, or restore it
     #[command(subcommand)]
@@ -224,6 +226,7 @@ fn run(command: &Command, format: Format, out: &mut impl Write) -> Result<(), Fa
         Command::Export(args) => export::run(args, out),
         Command::Hashkv(args) => hashkv::run(args, format, out),
         Command::Import(args) => import::run(args, out),
+        Command::Keys(args) => keys::run(args, out),
         Command::Revert(args) => revert::run(args, out),
         Command::Snapshot(command) => snapshot::run(command, format, out),
         Command::Restore(args) => archive::run_restore(args, out),

@@ -67,11 +67,27 @@ pub(crate) async fn run(global: &Global, args: HistoryArgs) -> Result<(), Failur
     let client = Rc::new(Client::new(global)?);
     let last_revision =
         span.newest_revision(&client).await?.min(args.to_revision.unwrap_or(i64::MAX));
-    let mut next_revision = args.from_revision.unwrap_or(1);
-    // Without `--from-revision`, the list begins after the compaction. Once events are printed,
-    // skipping would leave a gap.
-    let mut may_skip_compacted = args.from_revision.is_none();
-    let watch_from = |revision| ResumingWatch::new(Rc::clone(&client), span.watch(revision));
+    let request = span.watch(args.from_revision.unwrap_or(1));
+    replay(&client, request, last_revision, args.from_revision.is_none(), |response| {
+        print_events(printer, response, args.values)
+    })
+    .await
+}
+
+/// Visits the events of a watch up to `last_revision`. With `may_skip_compacted`, they begin after
+/// the compaction.
+pub(super) async fn replay(
+    client: &Rc<Client>,
+    request: pb::WatchCreateRequest,
+    last_revision: i64,
+    mut may_skip_compacted: bool,
+    mut visit: impl FnMut(&pb::WatchResponse) -> Result<(), Failure>,
+) -> Result<(), Failure> {
+    let mut next_revision = request.start_revision;
+    let watch_from = |start_revision| {
+        let request = pb::WatchCreateRequest { start_revision, ..request.clone() };
+        ResumingWatch::new(Rc::clone(client), request)
+    };
     // Only newer servers restrict `Status`.
     let status = client.call(&STATUS, &pb::StatusRequest {}).await;
     let has_gaps = status.as_ref().is_ok_and(|it| !it.urd_gaps.is_empty());
@@ -102,12 +118,19 @@ pub(crate) async fn run(global: &Global, args: HistoryArgs) -> Result<(), Failur
         } else {
             next_revision =
                 response.events.last().map_or(next_revision, |event| event_revision(event) + 1);
+            // From now on, skipping would leave a gap.
             may_skip_compacted = false;
             response.events.retain(|event| event_revision(event) <= last_revision);
-            print_events(printer, &response, args.values)?;
+            visit(&response)?;
         }
     }
     Ok(())
+}
+
+/// Whether the server's progress notifications may overtake old events.
+pub(super) async fn has_early_progress(client: &Client) -> bool {
+    let status = client.call(&STATUS, &pb::StatusRequest {}).await;
+    status.is_ok_and(|it| progress_interval(&it.version) == OLD_ETCD_PROGRESS_INTERVAL)
 }
 
 fn progress_interval(version: &str) -> Duration {

@@ -38,8 +38,8 @@ mod offline;
 mod print;
 mod progress;
 mod queue;
+mod repair;
 mod resuming_watch;
-mod revert;
 mod role;
 mod scale;
 mod scale_lock;
@@ -91,7 +91,11 @@ enum Commands {
     Compaction(compaction::CompactionArgs),
     Watch(watch::WatchArgs),
     History(history::HistoryArgs),
-    Revert(revert::RevertArgs),
+    Undo(repair::undo::UndoArgs),
+    Revert(repair::revert::RevertArgs),
+    Export(repair::export::ExportArgs),
+    Import(repair::import::ImportArgs),
+    Diff(repair::diff::DiffArgs),
     /// Grant, revoke, list and renew leases
     #[command(subcommand)]
     Lease(lease::LeaseCommand),
@@ -127,7 +131,7 @@ enum Commands {
     #[command(subcommand)]
     Auth(auth::AuthCommand),
     /// Add, change and list users
-    #[command(subcommand)]
+    #[command(subcommand, alias = "u")]
     User(user::UserCommand),
     /// Add, change and list roles
     #[command(subcommand, alias = "r")]
@@ -189,7 +193,11 @@ async fn dispatch(global: &Global, command: Commands) -> Result<(), Failure> {
         Commands::Compaction(args) => compaction::run(global, args).await,
         Commands::Watch(args) => watch::run(global, args).await,
         Commands::History(args) => history::run(global, args).await,
-        Commands::Revert(args) => revert::run(global, args).await,
+        Commands::Undo(args) => repair::undo::run(global, args).await,
+        Commands::Revert(args) => repair::revert::run(global, args).await,
+        Commands::Export(args) => repair::export::run(global, args).await,
+        Commands::Import(args) => repair::import::run(global, args).await,
+        Commands::Diff(args) => repair::diff::run(global, args).await,
         Commands::Lease(command) => lease::run(global, command).await,
         Commands::Alarm(command) => alarm::run(global, command).await,
         Commands::Doctor(args) => doctor::run(global, args).await,

@@ -22,17 +22,21 @@ const URDUTL_VALUE_FLAGS: [&str; 7] = [
     "bump-revision",
 ];
 
-/// Replaces this process by `urdutl` if `command_line` has a command that works on files. Prefers
-/// the binary in `urdctl`'s directory to one in `$PATH`. `cli` is `urdctl`'s clap command.
+/// Prefers the binary in `urdctl`'s directory to one in `$PATH`.
+pub(crate) fn urdutl_path() -> PathBuf {
+    let urdctl_path = std::env::current_exe().unwrap_or_default();
+    let sibling_paths = ["urdutl", "etcdutl"].map(|name| urdctl_path.with_file_name(name));
+    sibling_paths.into_iter().find(|path| path.is_file()).unwrap_or(PathBuf::from("urdutl"))
+}
+
+/// Replaces this process by `urdutl` if `command_line` has a command that works on files. `cli` is
+/// `urdctl`'s clap command.
 pub(crate) fn exec_urdutl_if_needed(
     cli: &Command,
     command_line: &[OsString],
 ) -> Result<(), Failure> {
     let Some(arguments) = arguments_for_urdutl(cli, command_line) else { return Ok(()) };
-    let urdctl_path = std::env::current_exe().unwrap_or_default();
-    let sibling_paths = ["urdutl", "etcdutl"].map(|name| urdctl_path.with_file_name(name));
-    let tool =
-        sibling_paths.into_iter().find(|path| path.is_file()).unwrap_or(PathBuf::from("urdutl"));
+    let tool = urdutl_path();
     let arg0 = if is_invoked_as("etcdctl") { "etcdutl" } else { "urdutl" };
     let mut command = process::Command::new(&tool);
     // Pass `ETCDCTL_WRITE_OUT` to `urdutl` as its first flag, so that a `--write-out` of the user

@@ -1,7 +1,7 @@
-//! `history` and `revert`: finding a wrong change, and undoing it in a running cluster.
+//! `history`, `undo`, `revert`, `export`, `import` and `diff`: finding a wrong change, and undoing it in a running cluster.
 
 use super::{Ctl, Running, urdctl};
-use crate::harness::{Launch, Program, Server};
+use crate::harness::{Launch, Program, Server, test_both_servers};
 
 /// A server, and `urdctl` for it.
 struct Scene(Server);
@@ -133,3 +133,87 @@ fn revert_reads_pages_and_fits_the_servers_limits() {
     assert!(done.ends_with("Reverted 507 of 507 keys to revision 24\n"), "{done}");
     assert!(scene.data() == before);
 }
+
+#[test]
+fn undo_notices_a_key_that_comes_and_goes_before_the_answer() {
+    let scene = Scene::with_mistake();
+    let mut undo = Running::urdctl(&scene.0.endpoint(), &["undo", "5..7"]);
+    undo.complaint("Restore these 3 keys?");
+    scene.run_all(&["put /a/1 mine", "del /a/1"]);
+    undo.type_line("yes");
+    undo.complaint("skip \"/a/1\": another client has changed it");
+    assert_eq!(undo.wait(), Some(1));
+    assert_eq!(scene.data(), "/a/2 two /b bee ");
+    assert!(scene.run("undo 5 --prefix /b --yes").stderr().contains("no such key has changed"));
+}
+
+fn undo_keeps_later_writes(program: Program) {
+    let scene = Scene(Server::start_fresh(program));
+    scene.run_all(&["put /a/1 one", "put /a/2 two", "put /a/3 three", "put /b bee"]);
+    // Revisions 6 and 7 are the mistake.
+    scene.run_all(&["del --prefix /a/", "put /c wrong"]);
+    scene.run_all(&[
+        "put /a/2 later",
+        "put /a/3 later",
+        "del /a/3",
+        "put /a/4 later",
+        "put /b later",
+    ]);
+    let first = scene.run("undo 6..7 --yes");
+    let plan = "create \"/a/1\" (3 bytes)\ndelete \"/c\", last changed in revision 7\n";
+    assert_eq!(first.expect(1), format!("{plan}Restored 2 of 4 keys\n"));
+    let conflicts =
+        ["\"/a/2\": it has changed again in revision 8", "\"/a/3\": it was deleted later"];
+    assert!(conflicts.iter().all(|conflict| first.stderr().contains(conflict)), "{first:?}");
+    assert_eq!(scene.data(), "/a/1 one /a/2 later /a/4 later /b later ");
+    assert_eq!(scene.run("undo 6..7 --yes").expect(1), "Restored 0 of 2 keys\n");
+    scene.run_all(&["undo 6 --prefix /a/3 --overwrite --yes"]);
+    assert_eq!(scene.data(), "/a/1 one /a/2 later /a/3 three /a/4 later /b later ");
+
+    scene.run_all(&["compaction 6"]);
+    for (revisions, reason) in
+        [("6", "is compacted"), ("7..99", "is in the future"), ("1", "above 1")]
+    {
+        let refused = scene.run(&format!("undo {revisions} --yes"));
+        assert!(refused.expect(1).is_empty() && refused.stderr().contains(reason), "{refused:?}");
+    }
+}
+
+fn exports_and_snapshots_bring_back_only_what_is_missing(program: Program) {
+    let scene = Scene(Server::start_fresh(program));
+    let [export, snapshot] =
+        ["keys", "db"].map(|it| scene.0.directory().join(it).display().to_string());
+    let lease = scene.grant();
+    scene.run_all(&["put /a/1 one", "put /a/2 two", &format!("put /a/lock x --lease={lease}")]);
+    scene.run_all(&["put /b bee", &format!("snapshot save {snapshot}")]);
+    let lines = scene.run("export --prefix /a/").expect(0);
+    assert!(lines.starts_with("{\"key\":\"/a/1\",\"value\":\"one\"}\n"), "{lines}");
+    assert_eq!(scene.run(&format!("export snapshot:{snapshot} --prefix /a/")).expect(0), lines);
+    std::fs::write(&export, format!("\u{feff}{}\r\n", lines.replace('\n', "\r\n"))).expect("write");
+    scene.run_all(&[&format!("lease revoke {lease}")]);
+
+    for source in [export.clone(), format!("snapshot:{snapshot}@4"), "4".into()] {
+        scene.run_all(&["del --prefix /", "put /a/2 later", "put /a/3 later"]);
+        let line = format!("import {source} --prefix /a/ --yes");
+        assert_eq!(scene.run(&line).expect(1), "create \"/a/1\" (3 bytes)\nImported 1 of 3 keys\n");
+        assert_eq!(scene.data(), "/a/1 one /a/2 later /a/3 later ");
+        let differences = scene.run(&format!("diff {source} --prefix /a/2 --values")).expect(1);
+        assert_eq!(differences, "- \"/a/2\" (\"two\")\n+ \"/a/2\" (\"later\")\n");
+        scene.run_all(&[&format!("{line} --overwrite --without-ended-leases")]);
+        assert_eq!(scene.data(), "/a/1 one /a/2 two /a/3 later /a/lock x ");
+        assert_eq!(scene.run(&format!("diff {source} --prefix /a/2")).expect(0), "");
+    }
+
+    scene.run_all(&["del --prefix /"]);
+    let mut damaged = std::fs::read(&snapshot).expect("read");
+    *damaged.last_mut().expect("a hash") ^= 1;
+    std::fs::write(&snapshot, damaged).expect("write");
+    scene.run(&format!("import snapshot:{snapshot} --yes")).expect(1);
+    for text in [&lines[..lines.len() - 5], &lines.repeat(2)] {
+        std::fs::write(&export, text).expect("write");
+        scene.run(&format!("import {export} --yes")).expect(3);
+    }
+    assert_eq!(scene.data(), "");
+}
+
+test_both_servers!(undo_keeps_later_writes, exports_and_snapshots_bring_back_only_what_is_missing);

@@ -5,7 +5,7 @@
 //! - [`failover`]: unreachable endpoints, dead members
 //! - [`streaming`]: commands that run until interrupted: watch, lock, elect, lease keep-alive,
 //!   make-mirror
-//! - [`history_and_revert`]: history, revert
+//! - [`history_and_revert`]: history, undo, revert, export, import, diff
 //! - [`progress`]: the progress of long operations
 //! - [`snapshot_and_check`]: snapshot save, check
 //! - [`tls_and_login`]: TLS and logins, also of `benchmark` and `localcluster`
