@@ -1,5 +1,6 @@
 //! The flags of both proxies.
 
+use std::convert::Infallible;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -22,6 +23,14 @@ use super::grpc::{
 };
 use super::tcp::{Endpoint, Gateway};
 
+/// With the alias, clap leaves the `Option` to [`optional_path`].
+type OptionalPath = Option<PathBuf>;
+
+/// As in etcd, an empty name means no file.
+fn optional_path(text: &str) -> Result<OptionalPath, Infallible> {
+    Ok((!text.is_empty()).then(|| text.into()))
+}
+
 /// Flags of `gateway start`.
 #[derive(Args)]
 pub struct GatewayOptions {
@@ -40,8 +49,8 @@ pub struct GatewayOptions {
     #[command(flatten)]
     discovery: DiscoveryOptions,
     /// Trusted CAs for the certificates of members found by DNS.
-    #[arg(long, value_name = "FILE", help_heading = "Finding members by DNS")]
-    trusted_ca_file: Option<PathBuf>,
+    #[arg(long, value_name = "FILE", value_parser = optional_path, default_value = "", hide_default_value = true, help_heading = "Finding members by DNS")]
+    trusted_ca_file: OptionalPath,
 }
 
 impl GatewayOptions {
@@ -174,14 +183,14 @@ struct ClusterOptions {
     #[command(flatten)]
     discovery: DiscoveryOptions,
     /// Certificate that the proxy presents to the members. It must not have a common name.
-    #[arg(long, value_name = "FILE")]
-    cert: Option<PathBuf>,
+    #[arg(long, value_name = "FILE", value_parser = optional_path, default_value = "", hide_default_value = true)]
+    cert: OptionalPath,
     /// Private key for --cert.
-    #[arg(long, value_name = "FILE")]
-    key: Option<PathBuf>,
+    #[arg(long, value_name = "FILE", value_parser = optional_path, default_value = "", hide_default_value = true)]
+    key: OptionalPath,
     /// Trusted CAs for the members' certificates.
-    #[arg(long, value_name = "FILE")]
-    cacert: Option<PathBuf>,
+    #[arg(long, value_name = "FILE", value_parser = optional_path, default_value = "", hide_default_value = true)]
+    cacert: OptionalPath,
     /// Do not verify the members' certificates. Only for tests.
     #[arg(long, value_parser = values::boolean, default_missing_value = "true", num_args = 0..=1,
           require_equals = true, default_value = "false", action = ArgAction::Set)]
@@ -199,17 +208,17 @@ struct ClusterOptions {
 #[command(next_help_heading = "TLS for clients")]
 struct TlsOptions {
     /// Certificate that the proxy presents to clients.
-    #[arg(long, value_name = "FILE")]
-    cert_file: Option<PathBuf>,
+    #[arg(long, value_name = "FILE", value_parser = optional_path, default_value = "", hide_default_value = true)]
+    cert_file: OptionalPath,
     /// Private key for --cert-file.
-    #[arg(long, value_name = "FILE")]
-    key_file: Option<PathBuf>,
+    #[arg(long, value_name = "FILE", value_parser = optional_path, default_value = "", hide_default_value = true)]
+    key_file: OptionalPath,
     /// Trusted CAs for clients' certificates.
-    #[arg(long, value_name = "FILE")]
-    trusted_ca_file: Option<PathBuf>,
+    #[arg(long, value_name = "FILE", value_parser = optional_path, default_value = "", hide_default_value = true)]
+    trusted_ca_file: OptionalPath,
     /// Revocation list for client certificates.
-    #[arg(long, value_name = "FILE")]
-    client_crl_file: Option<PathBuf>,
+    #[arg(long, value_name = "FILE", value_parser = optional_path, default_value = "", hide_default_value = true)]
+    client_crl_file: OptionalPath,
     /// Cipher suites of TLS 1.2 that clients may use, separated by commas.
     #[arg(long, value_name = "LIST", value_delimiter = ',')]
     listen_cipher_suites: Vec<String>,
@@ -509,6 +518,7 @@ mod tests {
         let list = "--endpoints=a:1,http://b:2,[::1]:3";
         assert_eq!(urls(&[list]), ["http://a:1", "http://b:2", "http://[::1]:3"]);
         assert_eq!(urls(&[list, "--cacert", "x"])[0], "https://a:1");
+        assert_eq!(urls(&[list, "--cacert=", "--cert=", "--trusted-ca-file="])[0], "http://a:1");
         assert_eq!(urls(&[list, "--insecure-skip-tls-verify"])[0], "https://a:1");
     }
 

@@ -28,9 +28,15 @@ fn prompt_and_read_line(question: &str) -> io::Result<Secret> {
     let mut stderr = io::stderr();
     stderr.write_all(question.as_bytes())?;
     stderr.flush()?;
-    let mut line = Vec::new();
-    io::stdin().lock().read_until(b'\n', &mut line)?;
+    let line = read_line();
     // End the prompt's line: without echo, the terminal does not show the user's line break.
     stderr.write_all(b"\n")?;
+    line
+}
+
+/// Reads one line of standard input, without its line break.
+pub fn read_line() -> io::Result<Secret> {
+    let mut line = Vec::new();
+    io::stdin().lock().read_until(b'\n', &mut line)?;
     Ok(Secret::from(decode_text(&line)?.trim_end_matches(['\n', '\r']).to_owned()))
 }

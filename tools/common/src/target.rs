@@ -65,6 +65,12 @@ impl FromStr for EndpointTarget {
         let host_and_port = authority.rsplit('@').next().unwrap_or_default();
         match host_and_port {
             "" => Err(TargetError::Empty("host")),
+            port if port.strip_prefix(':').is_some_and(|port| port.parse::<u16>().is_ok()) => {
+                Ok(EndpointTarget {
+                    server: ServerAddress::Tcp(format!("localhost{port}")),
+                    tls_use,
+                })
+            }
             host_and_port => {
                 Ok(EndpointTarget { server: ServerAddress::Tcp(host_and_port.to_owned()), tls_use })
             }
@@ -115,6 +121,7 @@ mod tests {
         let unix = |path: &str| ServerAddress::Unix(path.into());
         for (text, server, tls_use, name) in [
             ("a:1", tcp("a:1"), TlsUse::IfConfigured, "a"),
+            (":1", tcp("localhost:1"), TlsUse::IfConfigured, "localhost"),
             (" http://a:1/ ", tcp("a:1"), TlsUse::Never, "a"),
             ("https://me@b.c:2/path?x", tcp("b.c:2"), TlsUse::Always, "b.c"),
             ("https://[::1]:2", tcp("[::1]:2"), TlsUse::Always, "::1"),

@@ -295,6 +295,7 @@ cases! {
         empty_input_changes_nothing,
         etcdutl_and_etcdctl_by_name,
         program_ends_with_its_lock,
+        runbooks_for_etcdctl,
         snapshot_has_acknowledged_writes,
         urdctl_leaves_a_paused_member,
         values_that_shells_and_files_bring,

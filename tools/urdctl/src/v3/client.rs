@@ -107,7 +107,9 @@ impl Client {
                 tls,
                 credentials,
                 timing: Timing {
-                    dial_timeout: global.dial_timeout,
+                    dial_timeout: Some(global.dial_timeout)
+                        .filter(|it| !it.is_zero())
+                        .unwrap_or(global.short_timeout()),
                     keepalive_interval: global.keepalive_time.max(KEEPALIVE_TIME_MIN),
                     keepalive_timeout: global.keepalive_timeout,
                 },

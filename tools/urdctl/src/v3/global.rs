@@ -29,7 +29,7 @@ pub(crate) struct Global {
     /// Print byte strings as hex encoded strings
     #[arg(long, global = true)]
     pub hex: bool,
-    /// Timeout for connecting to an endpoint
+    /// Timeout for connecting to an endpoint; 0 means that of --command-timeout
     #[arg(long, global = true, default_value = "2s", value_parser = go::duration, value_name = "TIME")]
     pub dial_timeout: Duration,
     /// Timeout for a short-running command such as get or put, excluding the time to connect
@@ -105,7 +105,10 @@ impl Global {
     pub(crate) fn endpoints(&self) -> Result<Vec<String>, Failure> {
         match self.discovery() {
             Some(discovery) => discovery.endpoints().map_err(Failure::error),
-            None => without_credentials(self.endpoints.clone()),
+            // etcdctl reads the list as CSV, in which a field may have quotes.
+            None => without_credentials(Vec::from_iter(
+                self.endpoints.iter().map(|endpoint| endpoint.trim().trim_matches('"').to_owned()),
+            )),
         }
     }
 

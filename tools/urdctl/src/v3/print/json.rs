@@ -4,17 +4,22 @@
 //! file, without zero values; numbers as numbers, bytes in base64. Some responses have other types
 //! in etcdctl, with another JSON form. Each of those has a function.
 
+use std::io::{self, Write};
 use std::sync::LazyLock;
 
 use base64::Engine;
+use base64::display::Base64Display;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use prost::Message;
 use prost_reflect::{DescriptorPool, DynamicMessage, ReflectMessage, Value};
 use urd_proto::etcdserverpb as pb;
+use urd_proto::mvccpb::KeyValue;
 
 use super::endpoints::{EndpointHash, EndpointStatus, Health};
 use super::format::{Header, NamedResponse};
+use crate::failure::Failure;
 use crate::go::json_string;
+use crate::output::{BufferedOutput, print};
 
 static DESCRIPTORS: LazyLock<DescriptorPool> = LazyLock::new(|| {
     DescriptorPool::decode(urd_proto::FILE_DESCRIPTOR_SET).expect("our own descriptors can be read")
@@ -22,6 +27,40 @@ static DESCRIPTORS: LazyLock<DescriptorPool> = LazyLock::new(|| {
 
 pub(super) fn message<M: NamedResponse>(message: &M) -> String {
     message_json(M::NAME, message)
+}
+
+/// Prints what [`message`] returns, but a key at a time, because there may be millions.
+pub(super) fn print_range(response: &pb::RangeResponse) -> Result<(), Failure> {
+    let pb::RangeResponse { header, ref kvs, more, count } = *response;
+    let Some((last, others)) = kvs.split_last() else { return print(message(response) + "\n") };
+    let frame = message(&pb::RangeResponse { header, kvs: vec![KeyValue::default()], more, count });
+    let (before, after) = frame.split_once("[{}]").expect("invariant: it has one empty pair");
+    let mut out = BufferedOutput::default();
+    write!(out.buffer()?, "{before}[")?;
+    for pair in others {
+        write_pair(pair, out.buffer()?)?;
+        out.buffer()?.push(b',');
+    }
+    write_pair(last, out.buffer()?)?;
+    writeln!(out.buffer()?, "]{after}")?;
+    out.finish()
+}
+
+fn write_pair(pair: &KeyValue, out: &mut Vec<u8>) -> io::Result<()> {
+    let KeyValue { key, create_revision, mod_revision, version, value, lease } = pair;
+    let number = |out: &mut Vec<u8>, name, number: i64| match number {
+        0 => Ok(()),
+        _ => write!(out, ",\"{name}\":{number}"),
+    };
+    write!(out, "{{\"key\":\"{}\"", Base64Display::new(key, &BASE64))?;
+    number(out, "create_revision", *create_revision)?;
+    number(out, "mod_revision", *mod_revision)?;
+    number(out, "version", *version)?;
+    if !value.is_empty() {
+        write!(out, ",\"value\":\"{}\"", Base64Display::new(value, &BASE64))?;
+    }
+    number(out, "lease", *lease)?;
+    out.write_all(b"}")
 }
 
 /// The JSON of `message`, whose full protobuf name is `type_name`. Decodes it again as a dynamic
@@ -204,8 +243,6 @@ fn array_or_null_line(values: impl ExactSizeIterator<Item = String>) -> String {
 
 #[cfg(test)]
 mod tests {
-    use urd_proto::mvccpb::KeyValue;
-
     use super::*;
 
     #[test]
@@ -218,6 +255,11 @@ mod tests {
             value: "<&>".into(),
             lease: 0,
         };
+        for pair in [kv.clone(), KeyValue { lease: -7, value: "".into(), ..kv.clone() }] {
+            let mut written = Vec::new();
+            write_pair(&pair, &mut written).unwrap();
+            assert_eq!(written, message_json("mvccpb.KeyValue", &pair).as_bytes());
+        }
         let range = pb::RangeResponse {
             header: Some(pb::ResponseHeader {
                 cluster_id: u64::MAX,

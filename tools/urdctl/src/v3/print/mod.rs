@@ -26,6 +26,9 @@ use crate::output::print;
 
 impl Printer {
     pub(crate) fn print_range(&self, response: &pb::RangeResponse) -> Result<(), Failure> {
+        if self.format == Format::Json {
+            return json::print_range(response);
+        }
         self.print_key_response(response, simple::get, fields::get)
     }
 
