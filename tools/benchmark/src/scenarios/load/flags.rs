@@ -30,7 +30,7 @@ pub(crate) struct LoadArgs {
     /// Number of keys. They are written first, unless an earlier run has left the same ones
     #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u64).range(1..=100_000_000_000))]
     key_space_size: u64,
-    /// uniform, sequential, zipf[:EXPONENT], latest[:EXPONENT], or hot:10%:90%, in which 10% of the
+    /// uniform, sequential, zipf, zipf:1.2, latest, latest:1.2, or hot:10%:90%, in which 10% of the
     /// keys get 90% of the requests [default: uniform]
     #[arg(long, value_name = "DISTRIBUTION")]
     key_distribution: Option<KeyChoice>,
