@@ -1,5 +1,6 @@
 //! The flags that say where a cluster is, and how to get in. The environment can set each of them.
 
+use std::ffi::OsString;
 use std::path::PathBuf;
 
 use clap::Args;
@@ -29,13 +30,13 @@ pub(crate) struct Access {
     password_file: Option<PathBuf>,
     /// TLS client certificate to present to the endpoints, in PEM format
     #[arg(long, global = true, value_name = "FILE")]
-    cert: Option<PathBuf>,
+    cert: Option<OsString>,
     /// Private key for --cert, in PEM format
     #[arg(long, global = true, value_name = "FILE")]
-    key: Option<PathBuf>,
+    key: Option<OsString>,
     /// Trusted CA certificates in PEM format. Defaults to the system's CAs
     #[arg(long, global = true, value_name = "FILE")]
-    cacert: Option<PathBuf>,
+    cacert: Option<OsString>,
     /// Accept any server certificate
     #[arg(long, global = true)]
     insecure_skip_tls_verify: bool,
@@ -61,13 +62,13 @@ pub(crate) struct AgainstArgs {
     against_password_file: Option<PathBuf>,
     /// Its client certificate, if that is not --cert
     #[arg(long, global = true, value_name = "FILE")]
-    against_cert: Option<PathBuf>,
+    against_cert: Option<OsString>,
     /// Private key for --against-cert
     #[arg(long, global = true, value_name = "FILE")]
-    against_key: Option<PathBuf>,
+    against_key: Option<OsString>,
     /// Its CA certificates, if those are not --cacert
     #[arg(long, global = true, value_name = "FILE")]
-    against_cacert: Option<PathBuf>,
+    against_cacert: Option<OsString>,
 }
 
 impl AgainstArgs {
@@ -103,10 +104,13 @@ impl Access {
     /// Loads the certificates that the TLS flags name. `alpn_protocol` is the HTTP version to offer
     /// in the handshake.
     pub(crate) fn tls(&self, alpn_protocol: &'static [u8]) -> Result<ClientTls, String> {
+        // As in etcd's tool, an empty name means no file.
+        let file =
+            |name: &Option<OsString>| name.clone().filter(|it| !it.is_empty()).map(Into::into);
         let settings = tls::Settings {
-            trusted_ca_file: self.cacert.clone(),
-            client_cert_file: self.cert.clone(),
-            client_key_file: self.key.clone(),
+            trusted_ca_file: file(&self.cacert),
+            client_cert_file: file(&self.cert),
+            client_key_file: file(&self.key),
             skip_server_verification: self.insecure_skip_tls_verify,
             ..tls::Settings::default()
         };
@@ -144,6 +148,11 @@ impl Access {
 mod tests {
     use super::*;
     use crate::cli::parsed;
+
+    #[test]
+    fn an_empty_name_means_no_file() {
+        assert!(parsed("put --cert= --key= --cacert=").common.access.parse_endpoints().is_ok());
+    }
 
     #[test]
     fn the_base_inherits_what_it_does_not_set() {

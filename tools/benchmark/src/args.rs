@@ -10,6 +10,9 @@ use crate::access::{Access, AgainstArgs};
 use crate::stages::Stages;
 use crate::threshold::Threshold;
 
+/// Of a comparison.
+pub(crate) const ROUNDS_DEFAULT: u32 = 20;
+
 const LOAD: &str = "Any workload";
 const VERDICT: &str = "Rounds and verdict";
 const OUTPUT: &str = "Output";
@@ -98,7 +101,7 @@ impl CommonArgs {
     }
 
     pub(crate) fn round_count(&self) -> u32 {
-        self.rounds.rounds.unwrap_or(if self.compares() { 20 } else { 1 })
+        self.rounds.rounds.unwrap_or(if self.compares() { ROUNDS_DEFAULT } else { 1 })
     }
 }
 

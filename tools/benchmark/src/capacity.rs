@@ -73,7 +73,7 @@ impl Search {
                 is_open.then_some(middle).or((trial == Trial::Held).then_some(failed))
             }
             (Some(held), None) => held.checked_mul(STEP),
-            (None, failed) => failed.map(|failed| failed / STEP).filter(|rate| *rate >= RATE_MIN),
+            (None, failed) => failed.filter(|it| *it > RATE_MIN).map(|it| RATE_MIN.max(it / STEP)),
         };
     }
 }

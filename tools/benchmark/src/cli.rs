@@ -8,6 +8,7 @@ use std::sync::Arc;
 use clap::{Parser, Subcommand};
 
 use crate::args::{CommonArgs, LoadLimits};
+use crate::output::complain;
 use crate::scenarios::load::flags::LoadArgs;
 use crate::scenarios::load::presets::{
     DocumentsArgs, PutArgs, RangeArgs, TxnMixedArgs, TxnPutArgs,
@@ -221,23 +222,17 @@ impl Cli {
     }
 
     /// The prefix of all keys that the workload writes or deletes. It has a name of the tool's even
-    /// within `--prefix`, under which users may have keys too. It is empty only for the binary keys of
-    /// etcd's tool, which scripts expect as they are, and which are no text if they have two bytes.
+    /// within `--prefix`, under which users may have keys too.
     pub(crate) fn own_prefix(&self) -> &'static str {
-        let (within, workload) = (self.common.prefix(), &self.workload);
-        let key_size = match workload {
-            WorkloadArgs::Put(put) => Some(put.pairs.key_size),
-            WorkloadArgs::Range(range) => Some(range.key_size),
-            WorkloadArgs::TxnPut(txn) => Some(txn.pairs.key_size),
-            WorkloadArgs::TxnMixed(txn) => Some(txn.pairs.key_size),
-            _ => None,
-        };
-        let deletes = self.common.clean_up && workload.writes_keys();
-        let name = match (workload, key_size) {
-            (WorkloadArgs::Kubernetes(_), _) if within.is_none() => return "/registry/benchmark/",
-            (_, Some(2..)) if within.is_none() && !deletes => return "",
-            (_, Some(_)) => "keys",
-            _ => workload.name(),
+        let within = self.common.prefix();
+        let name = match &self.workload {
+            WorkloadArgs::Kubernetes(_) if within.is_none() => return "/registry/benchmark/",
+            // These read and write each other's keys.
+            WorkloadArgs::Put(_)
+            | WorkloadArgs::Range(_)
+            | WorkloadArgs::TxnPut(_)
+            | WorkloadArgs::TxnMixed(_) => "keys",
+            other => other.name(),
         };
         // Scenarios pass it to many tasks, and a process makes at most a few thousand.
         format!("{}benchmark-{name}/", within.unwrap_or_default()).leak()
@@ -266,6 +261,11 @@ impl Cli {
             && !matches!(workload, WorkloadArgs::Range(_) | WorkloadArgs::Watch(_))
         {
             return Err(format!("--prefix needs a value with {}", workload.name()));
+        }
+        if matches!(workload, WorkloadArgs::TxnMixed(it) if it.has_bounds()) {
+            complain(
+                "like etcd's tool, txn-mixed ignores its range: use --prefix to limit the reads",
+            );
         }
         let kinds = new_scenario(self)?.kinds();
         common.rounds.fail_if.iter().try_for_each(|threshold| threshold.check_kind(&kinds))
@@ -362,12 +362,11 @@ mod tests {
     }
 
     #[test]
-    fn only_the_binary_keys_of_etcds_tool_have_no_prefix() {
+    fn every_workload_has_a_prefix_of_its_own() {
         for (line, prefix) in [
-            ("put", ""),
-            ("put --key-size=1", "benchmark-keys/"),
+            ("put", "benchmark-keys/"),
             ("txn-put --clean-up", "benchmark-keys/"),
-            ("range a --clean-up", ""),
+            ("range --key-space-size=9", "benchmark-keys/"),
             ("queue --prefix=/app/", "/app/benchmark-queue/"),
             ("watch --prefix", "benchmark-watch/"),
             ("kubernetes", "/registry/benchmark/"),

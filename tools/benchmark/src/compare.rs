@@ -10,7 +10,9 @@ use urd_tools::ratio::{ROUNDS_MIN, Ratio, Verdict};
 use urd_tools::report::{BenchmarkReport, ComparedMetric, ComparisonReport, RoundReport};
 use urd_tools::statistics::median;
 
+use crate::args::ROUNDS_DEFAULT;
 use crate::cli::Cli;
+use crate::rounds::EXTENSION_MAX;
 use crate::scenarios::watching::KIND_EVENT;
 use crate::threshold::Threshold;
 use crate::{settings, stalls};
@@ -22,6 +24,9 @@ const P99: &str = "p99";
 const SLOWEST: &str = "slowest";
 /// The p99 of a kind of request with fewer samples in a round is not judged.
 const P99_SAMPLES_MIN: u64 = 100;
+
+/// Against a shorter baseline, even regular stalls could be chance.
+const BASELINE_ROUNDS: u32 = ROUNDS_DEFAULT * EXTENSION_MAX;
 
 type RatioOf = fn(&[f64], &[f64]) -> Ratio;
 
@@ -118,12 +123,13 @@ impl Comparison {
 
 fn read_baseline(cli: &Cli, file: &Path) -> Result<BenchmarkReport, String> {
     const REMEDY: &str =
-        "record it with --rounds=20 --output=json, and redirect this run's output to another file";
+        "record it with --rounds=60 --output=json, and redirect this run's output to another file";
     let text = read_text(file).map_err(|error| error.to_string())?;
     let base: BenchmarkReport = serde_json::from_str(&text)
         .map_err(|error| format!("it is not the report of a run ({error}); {REMEDY}"))?;
-    if base.rounds.len() < ROUNDS_MIN as usize {
-        return Err(format!("it has fewer than {ROUNDS_MIN} rounds; {REMEDY}"));
+    let rounds_min = cli.common.rounds.rounds.map_or(BASELINE_ROUNDS, |it| it.min(BASELINE_ROUNDS));
+    if base.rounds.len() < rounds_min as usize {
+        return Err(format!("it has fewer than {rounds_min} rounds; {REMEDY}"));
     }
     let is_measured =
         |round: &RoundReport| [THROUGHPUT, P50, P99].iter().all(|it| round.contains_key(*it));

@@ -19,7 +19,7 @@ use crate::shortfall::{self, NEVER_SENT};
 use crate::{compare, interrupt};
 
 /// Without `--rounds`, an undecided comparison may take this many times its rounds.
-const EXTENSION_MAX: u32 = 3;
+pub(crate) const EXTENSION_MAX: u32 = 3;
 
 /// The rounds on one cluster.
 pub(crate) struct Rounds {

@@ -37,7 +37,7 @@ pub(crate) struct Schedule {
     start: OnceLock<Instant>,
     /// The earliest moment of the preparation.
     pub(crate) created_at: Instant,
-    first_number: u64,
+    pub(crate) first_number: u64,
     /// Counts the run's requests from 0.
     next_index: AtomicU64,
     total_requests: u64,

@@ -45,8 +45,10 @@ pub(crate) fn judge(name: &str, base: &[f64], own: &[f64], tolerance: f64) -> Op
             Stalls { name: name.into(), from_ns: bound as u64, rounds, base_rounds, verdict },
         ))
     };
-    let clearest =
-        own.iter().filter_map(|bound| from(*bound)).min_by(|one, other| one.0.total_cmp(&other.0));
+    let clearest = own
+        .iter()
+        .filter_map(|bound| from(*bound))
+        .min_by(|one, other| other.1.verdict.cmp(&one.1.verdict).then(one.0.total_cmp(&other.0)));
     clearest.filter(|(chance, _)| *chance <= SUSPICION).map(|(_, stalls)| stalls)
 }
 
@@ -96,6 +98,15 @@ mod tests {
             judge("", &[1.0; 2000], &own, 0.1).map(|it| it.verdict),
             Some(Verdict::TooNoisy)
         );
+    }
+
+    #[test]
+    fn longer_stalls_do_not_soften_the_verdict() {
+        let base = [vec![1.0; 395], vec![100.0; 5]].concat();
+        for stalls in [[200.0; 3], [200.0, 5000.0, 5000.0]] {
+            let own = [&[1.0; 17][..], &stalls].concat();
+            assert_eq!(judge("", &base, &own, 0.1).map(|it| it.verdict), Some(Verdict::Worse));
+        }
     }
 
     #[test]

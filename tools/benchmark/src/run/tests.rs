@@ -158,10 +158,14 @@ fn benchmark_all(servers: &[&Server], line: &str) -> Result<BenchmarkReport, Str
 }
 
 fn run_line(line: &str) -> Result<BenchmarkReport, String> {
+    run_round(line, 0)
+}
+
+fn run_round(line: &str, first_number: u64) -> Result<BenchmarkReport, String> {
     let cli = cli::parsed(line);
     let (pace, endpoints) = (&cli.pace(), &cli.common.access.parse_endpoints().unwrap());
     let plan =
-        RunPlan { pace, first_number: 0, endpoints, members: endpoints, shared: &Arc::default() };
+        RunPlan { pace, first_number, endpoints, members: endpoints, shared: &Arc::default() };
     run(&cli, &plan).map(|finished| finished.report)
 }
 
@@ -233,6 +237,19 @@ fn run_ends_if_the_server_does_not_return() {
 }
 
 #[test]
+fn short_rounds_spread_over_all_endpoints() {
+    for (total, flags) in [(1, ""), (3, "--clients=10 --conns=6 --threads=1")] {
+        let servers = [(); 3].map(|()| Server::start(Behaviour::default()));
+        let endpoints = servers.each_ref().map(|it| it.address.to_string()).join(",");
+        for round in 0..3 {
+            let line = format!("--endpoints={endpoints} {flags} put --total={total}");
+            run_round(&line, round * total).unwrap();
+        }
+        assert_eq!(servers.each_ref().map(|it| it.calls() as u64), [total; 3]);
+    }
+}
+
+#[test]
 fn requests_take_turns_over_all_endpoints() {
     let servers = [0; 3].map(|_| Server::start(Behaviour::default()));
     let servers = servers.each_ref();
@@ -241,7 +258,9 @@ fn requests_take_turns_over_all_endpoints() {
     }
     let report = benchmark_all(&servers, "--conns=6 --clients=6 put --total=600").unwrap();
     assert_eq!((report.requests, report.endpoints.len(), report.conns), (600, 3, 6));
-    assert_eq!(servers.map(Server::calls), [400; 3]);
+    // Each of the 12 clients may be in the middle of a turn.
+    let calls = servers.map(Server::calls);
+    assert!(calls.iter().all(|it| it.abs_diff(400) <= 12), "{calls:?}");
     assert_eq!(report.failover, None, "not asked for");
 }
 

@@ -125,6 +125,9 @@ pub(crate) struct LoadClient {
     /// The client's number in the whole run.
     pub(crate) number: u64,
     group: usize,
+    /// Chooses the group's connection for its next request. Clients that share a connection move
+    /// on together, so that their requests still share writes to the socket.
+    turn: u64,
     /// The connection for the client's current request, and its slot.
     pub(crate) channel: Rc<Channel>,
     pub(crate) slot: usize,
@@ -186,17 +189,17 @@ impl ScenarioThread {
         let connections =
             Connections::open(&plan.dials, own_groups, plan.failover.map(new_chooser)).await?;
         let mut clients = Vec::new();
-        // Clients are dealt round-robin to the run's groups, and groups to threads.
-        for number in
-            (0..plan.clients).filter(|number| number % groups % thread_count == thread_index)
-        {
-            let group = number % groups / thread_count;
-            let (number, index_in_thread) = (number as u64, clients.len());
-            let slot = connections.slot_in(group, number);
+        // Clients are dealt round-robin to the run's connections, and groups to threads.
+        let group_of = |number: usize| number / plan.dials.len() % groups;
+        for number in (0..plan.clients).filter(|it| group_of(*it) % thread_count == thread_index) {
+            let group = group_of(number) / thread_count;
+            let turn = schedule.first_number + number as u64;
+            let slot = connections.slot_in(group, turn);
             clients.push(LoadClient {
-                index_in_thread,
-                number,
+                index_in_thread: clients.len(),
+                number: number as u64,
                 group,
+                turn,
                 channel: connections.channel(slot),
                 slot,
             });
@@ -502,7 +505,8 @@ impl ScenarioThread {
                         thread.measurements.borrow_mut().client_waits.add(wait);
                     }
                     let _awaited = thread.begin_request(&request);
-                    client.slot = thread.connections.slot_in(client.group, request.number);
+                    client.slot = thread.connections.slot_in(client.group, client.turn);
+                    client.turn += 1;
                     client.channel = thread.connections.channel(client.slot);
                     state = send(&thread, &client, &resumer, request).await;
                     // A client goes on if only its connection to a former leader is lost.

@@ -86,7 +86,10 @@ impl MaybeTransient for CallError {
     fn is_transient(&self) -> bool {
         const UNAVAILABLE: Code = Code(14);
         match self {
-            CallError::Status { code, .. } => *code == UNAVAILABLE,
+            // etcd drops proposals during a transfer of leadership, with the code `Unknown`.
+            CallError::Status { code, message } => {
+                *code == UNAVAILABLE || message == "raft proposal dropped"
+            }
             CallError::Unprocessed | CallError::Lost(_) | CallError::FailoverEnded => true,
             _ => false,
         }
@@ -124,6 +127,7 @@ mod tests {
         for survived in [
             status(14, "etcdserver: request timed out, possibly due to previous leader failure"),
             status(14, "etcdserver: request timed out"),
+            status(2, "raft proposal dropped"),
             CallError::Lost("connection lost: closed by the server".into()),
             CallError::Unprocessed,
         ] {

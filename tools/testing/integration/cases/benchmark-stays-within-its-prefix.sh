@@ -30,4 +30,9 @@ for flags in '--user bench:sesame --prefix /team/' '--user root:secret'; do
     done
     [ "$(contents)" = "$before" ] || wrong "$flags: keys or leases have changed: $(contents | xargs)"
 done
+# etcd's tool would write the key `b` here.
+"$BIN/benchmark" --user root:secret put --key-size 1 --key-space-size 64 --sequential-keys --total 64 >"$T/out" 2>&1 || wrong "put fails"
+"$BIN/benchmark" --user root:secret txn-mixed --total 20 >"$T/out" 2>&1 || wrong "txn-mixed fails"
+ctl del benchmark-keys/ --prefix >/dev/null
+[ "$(contents)" = "$before" ] || wrong "without --clean-up, other keys have changed: $(contents | xargs)"
 ctl get /team/0 --rev 2 >/dev/null

@@ -26,7 +26,7 @@ const PAGE_KEYS_DEFAULT: i64 = 10_000;
 pub(crate) struct Pairs {
     /// Key size in bytes, without the prefix
     #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u32).range(1..))]
-    pub(crate) key_size: u32,
+    key_size: u32,
     /// Value size in bytes
     #[arg(long, default_value_t = 8)]
     val_size: u32,
@@ -101,7 +101,7 @@ pub(crate) struct RangeArgs {
     key_space_size: Option<u64>,
     /// Size of random keys in bytes, with --key-space-size
     #[arg(long, default_value_t = 8, conflicts_with = "range-key", value_parser = clap::value_parser!(u32).range(1..))]
-    pub(crate) key_size: u32,
+    key_size: u32,
     #[command(flatten)]
     pub(crate) amount: Amount,
     /// Maximum number of keys in a response; 0 is no limit
@@ -191,17 +191,14 @@ impl TxnPutArgs {
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct TxnMixedArgs {
-    /// First key that each range request reads; the lowest key by default
-    #[arg(id = "mixed-key", value_name = "KEY", default_value = "", hide_default_value = true)]
-    begin: String,
+    /// Has no effect, as in etcd's tool: each range request reads all keys, or those of --prefix
+    #[arg(id = "mixed-keys", value_name = "KEY", num_args = 0..=2)]
+    bounds: Vec<String>,
     #[command(flatten)]
     pub(crate) amount: Amount,
-    /// End key of each range request, exclusive; an alternative to --end-key
-    #[arg(id = "mixed-end", value_name = "END", conflicts_with = "end_key")]
-    end: Option<String>,
-    /// End key of each range request, exclusive; no upper bound by default
-    #[arg(long)]
-    end_key: Option<String>,
+    /// Has no effect, as in etcd's tool
+    #[arg(long, default_value = "", hide_default_value = true)]
+    end_key: String,
     /// Maximum number of keys in the response to a range; 0 is no limit
     #[arg(long, default_value_t = 1000, value_parser = clap::value_parser!(i64).range(0..))]
     limit: i64,
@@ -216,18 +213,19 @@ pub(crate) struct TxnMixedArgs {
 }
 
 impl TxnMixedArgs {
+    pub(crate) fn has_bounds(&self) -> bool {
+        self.bounds.iter().chain([&self.end_key]).any(|it| !it.is_empty())
+    }
+
     pub(crate) fn describe(
         &self,
         prefix: &'static str,
         common: &CommonArgs,
     ) -> Result<Description, String> {
         let within = common.prefix().unwrap_or_default();
-        let key = format!("{within}{}", self.begin);
-        let end = self.end.as_ref().or(self.end_key.as_ref()).filter(|end| !end.is_empty());
         let range = RangeRequest {
-            key: if key.is_empty() { OPEN_BOUND } else { key.into() },
-            range_end: end
-                .map_or(prefix_end(within.as_bytes()), |end| format!("{within}{end}").into()),
+            key: if within.is_empty() { OPEN_BOUND } else { within.to_owned().into() },
+            range_end: prefix_end(within.as_bytes()),
             limit: self.limit,
             serializable: self.consistency == Consistency::Serializable,
             ..RangeRequest::default()
@@ -336,7 +334,7 @@ mod tests {
             ("range a z --prefix=p/", "p/a", "p/z", 0),
             ("range a --prefix=p/ --prefix", "p/a", "p/b", 0),
             ("txn-mixed", "\0", "\0", 1000),
-            ("txn-mixed a --end-key=b --limit=3", "a", "b", 3),
+            ("txn-mixed a b --end-key=b --limit=3", "\0", "\0", 3),
             ("txn-mixed --prefix=p/ --end-key=", "p/", "p0", 1000),
         ] {
             assert_eq!(bounds(line), Ok((key.into(), end.into(), limit)), "{line}");

@@ -159,13 +159,13 @@ mod tests {
     }
 
     #[test]
-    fn puts_have_the_keys_of_etcds_tool() {
+    fn puts_have_the_keys_of_etcds_tool_after_their_prefix() {
         let puts: Vec<PutRequest> =
             requests("put --sequential-keys --key-space-size=100 --lease=1f");
-        assert_eq!(puts[63].key, &[126, 0, 0, 0, 0, 0, 0, 0][..]);
-        assert_eq!(puts[64].key, &[0x80, 1, 0, 0, 0, 0, 0, 0][..]);
+        assert_eq!(puts[63].key, &b"benchmark-keys/\x7e\0\0\0\0\0\0\0"[..]);
+        assert_eq!(puts[64].key, &b"benchmark-keys/\x80\x01\0\0\0\0\0\0"[..]);
         assert_eq!(puts[101], puts[1]);
-        assert_eq!((puts[0].lease, puts[0].encoded_len()), (31, 22));
+        assert_eq!((puts[0].lease, puts[0].encoded_len()), (31, 37));
     }
 
     #[test]

@@ -39,6 +39,8 @@ fn a_baseline_decides_the_exit_code() {
             run.code
         );
     }
+    let short = run(&server, &format!("--baseline={} put --total=20", file.display()));
+    assert!(short.code == Some(2) && short.stderr.contains("--rounds=60"), "{}", short.stderr);
 }
 
 #[test]
