@@ -1,4 +1,7 @@
 //! The lines of `urdctl export`: one JSON object for each key, in which text stays text.
+//!
+//! A line before and one after the keys show that none is cut off. A file that somebody has
+//! written or filtered may have neither.
 
 use std::borrow::Cow;
 use std::io::{self, Write};
@@ -22,6 +25,25 @@ struct Line<'a> {
     /// In hexadecimal, because many JSON tools round large numbers.
     #[serde(skip_serializing_if = "Option::is_none")]
     lease: Option<String>,
+}
+
+/// The line before or after the keys.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "export", rename_all = "lowercase")]
+pub enum Boundary {
+    Begin,
+    End,
+}
+
+impl Boundary {
+    pub fn write(self, out: &mut impl Write) -> io::Result<()> {
+        serde_json::to_writer(&mut *out, &self)?;
+        out.write_all(b"\n")
+    }
+
+    pub fn read(line: &str) -> Option<Boundary> {
+        serde_json::from_str(line).ok()
+    }
 }
 
 #[derive(Debug, thiserror::Error)]

@@ -14,7 +14,7 @@ use urd_proto::etcdserverpb::{RangeRequest, RangeResponse};
 use urd_proto::keys::prefix_end;
 use urd_start::new_member::checkpoint_if_full;
 use urd_store::{RangeScan, RangeStep, Store};
-use urd_tools::export::write_line;
+use urd_tools::export::{Boundary, write_line};
 use urd_wal::disk::plain::PlainDisk;
 
 use crate::archive::restore_target;
@@ -68,13 +68,14 @@ pub(crate) fn run(args: &Args, out: &mut impl Write) -> Result<(), Failure> {
     let request =
         RangeRequest { key, range_end: prefix_end(prefix), revision, ..Default::default() };
     let mut scan = RangeScan::new(store.view(), &request)??;
+    Boundary::Begin.write(out)?;
     loop {
         let mut encoded = BytesMut::new();
         let step = scan.step(STEP_BYTES, &mut encoded)?;
         let part = RangeResponse::decode(encoded.freeze()).expect("invariant: a scan encodes that");
         part.kvs.iter().try_for_each(|pair| write_line(pair, out))?;
         if step != RangeStep::More {
-            return Ok(());
+            return Ok(Boundary::End.write(out)?);
         }
     }
 }

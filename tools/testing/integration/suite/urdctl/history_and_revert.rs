@@ -187,7 +187,7 @@ fn exports_and_snapshots_bring_back_only_what_is_missing(program: Program) {
     scene.run_all(&["put /a/1 one", "put /a/2 two", &format!("put /a/lock x --lease={lease}")]);
     scene.run_all(&["put /b bee", &format!("snapshot save {snapshot}")]);
     let lines = scene.run("export --prefix /a/").expect(0);
-    assert!(lines.starts_with("{\"key\":\"/a/1\",\"value\":\"one\"}\n"), "{lines}");
+    assert_eq!(lines.lines().nth(1), Some(r#"{"key":"/a/1","value":"one"}"#));
     assert_eq!(scene.run(&format!("export snapshot:{snapshot} --prefix /a/")).expect(0), lines);
     std::fs::write(&export, format!("\u{feff}{}\r\n", lines.replace('\n', "\r\n"))).expect("write");
     scene.run_all(&[&format!("lease revoke {lease}")]);
@@ -209,11 +209,15 @@ fn exports_and_snapshots_bring_back_only_what_is_missing(program: Program) {
     *damaged.last_mut().expect("a hash") ^= 1;
     std::fs::write(&snapshot, damaged).expect("write");
     scene.run(&format!("import snapshot:{snapshot} --yes")).expect(1);
-    for text in [&lines[..lines.len() - 5], &lines.repeat(2)] {
+    let cut: String = lines.split_inclusive('\n').take(2).collect();
+    for text in [&lines[..lines.len() - 5], &lines.repeat(2), &cut] {
         std::fs::write(&export, text).expect("write");
         scene.run(&format!("import {export} --yes")).expect(3);
     }
     assert_eq!(scene.data(), "");
+    std::fs::write(&export, cut.split_once('\n').expect("two lines").1).expect("write");
+    scene.run(&format!("import {export} --yes")).expect(0);
+    assert_eq!(scene.data(), "/a/1 one ");
 }
 
 test_both_servers!(undo_keeps_later_writes, exports_and_snapshots_bring_back_only_what_is_missing);

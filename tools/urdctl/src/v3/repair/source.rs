@@ -16,7 +16,7 @@ use urd_base::error::Rejected;
 use urd_base::files::decode_text;
 use urd_proto::etcdserverpb as pb;
 use urd_proto::mvccpb::KeyValue;
-use urd_tools::export::read_line;
+use urd_tools::export::{Boundary, read_line};
 
 use crate::failure::Failure;
 use crate::v3::client::Client;
@@ -112,7 +112,8 @@ impl SourceArgs {
             }
         };
         let input = BufReader::new(input);
-        let lines = Lines { name, input, urdutl, prefix, number: 0, last_key: Bytes::new() };
+        let (number, last_key, awaits_end) = Default::default();
+        let lines = Lines { name, input, urdutl, prefix, number, last_key, awaits_end };
         Ok(Keys { page: VecDeque::new(), rest: Rest::Lines(lines) })
     }
 
@@ -219,6 +220,7 @@ struct Lines {
     prefix: Bytes,
     number: u64,
     last_key: Bytes,
+    awaits_end: bool,
 }
 
 impl Lines {
@@ -229,18 +231,31 @@ impl Lines {
             let read = self.input.read_until(b'\n', &mut line);
             if read.map_err(|error| self.invalid(error))? == 0 {
                 let status = self.urdutl.as_mut().map(Child::wait).transpose()?;
-                let is_complete = status.is_none_or(|status| status.success());
-                return if is_complete {
-                    Ok(None)
-                } else {
-                    Err(Failure::error("the backup cannot be read"))
-                };
+                if status.is_some_and(|status| !status.success()) {
+                    return Err(Failure::error("the backup cannot be read"));
+                }
+                return self.ensure_ended().map(|()| None);
             }
             let line = decode_text(&line).map_err(|error| self.invalid(error))?;
             if line.trim().is_empty() {
                 continue;
             }
-            let pair = read_line(&line).map_err(|error| self.invalid(error))?;
+            let pair = match read_line(&line).map_err(|error| (Boundary::read(&line), error)) {
+                Ok(pair) => pair,
+                Err((None, error)) => {
+                    if !line.ends_with('\n') {
+                        self.ensure_ended()?;
+                    }
+                    return Err(self.invalid(error));
+                }
+                Err((Some(boundary), _)) => {
+                    if boundary == Boundary::Begin {
+                        self.ensure_ended()?;
+                    }
+                    self.awaits_end = boundary == Boundary::Begin;
+                    continue;
+                }
+            };
             if pair.key <= self.last_key {
                 return Err(
                     self.invalid("each key must come once, in the ascending order of its bytes")
@@ -251,6 +266,12 @@ impl Lines {
                 return Ok(Some(pair));
             }
         }
+    }
+
+    fn ensure_ended(&self) -> Result<(), Failure> {
+        const CUT: &str = "the export is cut off. Make it again, or remove its first line to use \
+                           the keys that it has";
+        if self.awaits_end { Err(self.invalid(CUT)) } else { Ok(()) }
     }
 
     fn invalid(&self, reason: impl std::fmt::Display) -> Failure {
