@@ -3,6 +3,7 @@
 
 const CALL_TIMEOUT = 15000;
 const STATUS_TIMEOUT = 5000;
+const HISTORY_TIMEOUT = 30000;
 
 let token = null;
 
@@ -20,6 +21,11 @@ export class Failure extends Error {
     return this.code === 16 || /user name is empty|invalid auth token/.test(this.message);
   }
 
+  /** Whether the member was unreachable or unavailable, as it is without a leader. */
+  get isTransient() {
+    return this.code === 0 || this.code === 14;
+  }
+
   get isCompacted() {
     return /revision has been compacted/.test(this.message);
   }
@@ -30,11 +36,12 @@ const headers = () => ({ "Grpc-Metadata-Hasleader": "true", ...(token && { Autho
 
 const unreachable = () => new Failure("The member does not respond.", 0);
 
+const refusal = ({ message, code }) => new Failure(message.replace(/^etcdserver: /, ""), code);
+
 async function send(path, options) {
   try {
     return await fetch(path, { ...options, headers: headers() });
-  } catch (error) {
-    if (options.signal?.aborted && options.signal.reason?.name !== "TimeoutError") throw error;
+  } catch {
     throw unreachable();
   }
 }
@@ -50,8 +57,7 @@ async function read(response) {
 async function failure(response) {
   const text = await response.text().catch(() => "");
   try {
-    const { message, code } = JSON.parse(text);
-    return new Failure(message.replace(/^etcdserver: /, ""), code);
+    return refusal(JSON.parse(text));
   } catch {
     const isOff = response.status === 404;
     return new Failure(isOff ? "The JSON gateway is off." : text.trim() || `HTTP status ${response.status}`, -1);
@@ -75,44 +81,59 @@ export async function leases(query) {
   return read(await send(`console/leases?${query}`, { signal: AbortSignal.timeout(CALL_TIMEOUT) }));
 }
 
-/** Yields the responses of a stream until it ends or `signal` aborts it. */
-export async function* stream(method, requests, signal) {
-  const body = requests.map((request) => JSON.stringify(request)).join("\n");
-  const response = await send(`v3/${method}`, { method: "POST", body, signal });
-  if (!response.ok) throw await failure(response);
-  const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
-  let rest = "";
-  for (;;) {
-    let chunk;
-    try {
-      chunk = await reader.read();
-    } catch (error) {
-      if (signal.aborted) return;
-      throw new Failure("The connection to the member broke.", 0);
-    }
-    if (chunk.done) return;
-    const lines = (rest + chunk.value).split("\n");
-    rest = lines.pop();
-    for (const line of lines.filter(Boolean)) {
-      const { result, error } = JSON.parse(line);
-      if (error) throw new Failure(error.message.replace(/^etcdserver: /, ""), error.code);
+/** Yields the responses to a watch's create request until `signal` aborts it, and throws if the watch ends. It uses a
+ * websocket, because all tabs of a browser share six connections for plain requests. */
+export async function* watch(request, signal, progressMilliseconds = 0) {
+  const url = new URL("v3/watch", document.baseURI);
+  url.protocol = url.protocol.replace("http", "ws");
+  const socket = new WebSocket(url, token ? ["Bearer", token] : []);
+  const say = (message) => socket.readyState === WebSocket.OPEN && socket.send(JSON.stringify(message));
+  const asking = progressMilliseconds && setInterval(() => say({ progress_request: {} }), progressMilliseconds);
+  const arrived = [];
+  let wake;
+  socket.onopen = () => say({ create_request: request });
+  socket.onmessage = ({ data }) => (arrived.push(data), wake());
+  socket.onclose = () => wake();
+  signal.addEventListener("abort", socket.onclose);
+  try {
+    while (!signal.aborted) {
+      if (!arrived.length) {
+        if (socket.readyState === WebSocket.CLOSED) throw unreachable();
+        await new Promise((resolve) => (wake = resolve));
+        continue;
+      }
+      const parsed = JSON.parse(arrived.shift());
+      const { result } = parsed;
+      if (!result) throw refusal(parsed.error ?? parsed);
+      if (result.canceled) {
+        const failure = refusal({ message: result.cancel_reason || "The member ended the watch.", code: 7 });
+        throw Object.assign(failure, { compacted: Number(result.compact_revision ?? 0) });
+      }
       yield result;
     }
+  } finally {
+    clearInterval(asking);
+    signal.removeEventListener("abort", socket.onclose);
+    socket.close();
   }
 }
+
+/** As the end of a range, this sorts after all keys, because no byte is as high. */
+export const NO_END = "\u0100";
 
 /** The end of the range of all keys that begin with `prefix`. */
 export function prefixEnd(prefix) {
   let kept = prefix;
   while (kept.endsWith("\xff")) kept = kept.slice(0, -1);
-  if (!kept) return "\0";
+  if (!kept) return NO_END;
   return kept.slice(0, -1) + String.fromCharCode(kept.charCodeAt(kept.length - 1) + 1);
 }
 
+/** The fields of a request for the keys from `key` to before `end`. */
+export const range = (key, end) => ({ key: btoa(key || "\0"), range_end: btoa(end === NO_END ? "\0" : end) });
+
 /** The fields for a range of all keys that begin with `prefix`. */
-export function prefixRange(prefix) {
-  return { key: btoa(prefix || "\0"), range_end: btoa(prefixEnd(prefix)) };
-}
+export const prefixRange = (prefix) => range(prefix, prefixEnd(prefix));
 
 /** Decodes a `KeyValue` from the gateway's JSON, which has bytes in base64 and numbers as strings. */
 export function readKv(kv) {
@@ -147,37 +168,19 @@ export async function change(key, modified, operation) {
   return { done: false, revision, kv: kvs ? readKv(kvs[0]) : null };
 }
 
-/** Resolves to the key's events (`found`, the oldest first) since the revision `compacted`. Uses a websocket, since only a
- * progress request on the open watch shows that all events have arrived. */
-export function events(key) {
+/** Resolves to the key's events (`found`, the oldest first) since the revision `compacted`. Only the response to a progress
+ * request shows that all of them have arrived. */
+export async function events(key, compacted = 0) {
   const found = [];
-  let compacted = 0;
-  return new Promise((resolve, reject) => {
-    const url = new URL("v3/watch", document.baseURI);
-    url.protocol = url.protocol.replace("http", "ws");
-    const socket = new WebSocket(url, token ? ["Bearer", token] : []);
-    const say = (message) => socket.readyState === WebSocket.OPEN && socket.send(JSON.stringify(message));
-    const watch = () => say({ create_request: { key: btoa(key), start_revision: String(compacted || 1) } });
-    const asking = setInterval(() => say({ progress_request: {} }), 200);
-    const end = (settle, value) => {
-      clearInterval(asking);
-      clearTimeout(late);
-      socket.close();
-      settle(value);
-    };
-    const late = setTimeout(() => end(reject, unreachable()), 30000);
-    socket.onopen = watch;
-    socket.onclose = () => end(reject, unreachable());
-    socket.onmessage = ({ data }) => {
-      const { result, error } = JSON.parse(data);
-      if (error) return end(reject, new Failure(error.message, error.code));
-      if (result.compact_revision) {
-        compacted = Number(result.compact_revision);
-        return watch();
-      }
-      if (result.canceled) return end(reject, new Failure(result.cancel_reason, 7));
-      if (result.watch_id === "-1") return end(resolve, { found, compacted });
+  const request = { key: btoa(key), start_revision: String(compacted || 1) };
+  try {
+    for await (const result of watch(request, AbortSignal.timeout(HISTORY_TIMEOUT), 200)) {
+      if (result.watch_id === "-1") return { found, compacted };
       for (const event of result.events ?? []) found.push({ ...readKv(event.kv), deleted: event.type === "DELETE" });
-    };
-  });
+    }
+  } catch (error) {
+    if (error.compacted) return events(key, error.compacted);
+    throw error;
+  }
+  throw unreachable();
 }

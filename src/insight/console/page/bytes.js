@@ -33,10 +33,8 @@ export function encode(string) {
   return Array.from(new TextEncoder().encode(string), (octet) => String.fromCharCode(octet)).join("");
 }
 
-function escape(character) {
-  const code = character.codePointAt(0).toString(16);
-  return code.length > 2 ? `\\u{${code}}` : `\\x${code.padStart(2, "0")}`;
-}
+const escapeByte = (byte) => `\\x${toHex(byte)}`;
+const escape = (character) => (character < "\x80" ? escapeByte(character) : `\\u{${character.charCodeAt(0).toString(16)}}`);
 
 /** Escapes the characters of a text that are invisible or change the direction of writing. */
 export const visible = (string) =>
@@ -47,12 +45,24 @@ const cut = (string, length) => (string.length > length ? `${string.slice(0, len
 /** A text of any length as one short line. */
 export const brief = (string) => visible(cut(string, BRIEF_CHARACTERS_MAX));
 
-/** A key as one line of limited length. Escapes invisible characters, and all bytes beyond ASCII if it is not UTF-8. */
-export function name(bytes) {
-  const decoded = text(bytes);
-  if (decoded != null) return visible(cut(decoded, NAME_CHARACTERS_MAX));
-  return cut(bytes, NAME_CHARACTERS_MAX).replace(/[\0-\x1f\x7f-\xff]/g, escape);
+/** The escapes in names. Others are ordinary text, such as the `\x2d` in the names of systemd's units. */
+const ESCAPES = /\\(?:x([0189a-f][0-9a-f]|5c|7f)|u\{([0-9a-f]{2,4})\})/gi;
+
+/** A key as one line that `unspell` reads back. Escapes invisible characters, and all bytes beyond ASCII if it is not UTF-8. */
+export function spell(bytes) {
+  const plain = bytes.replace(ESCAPES, (literal) => `\\x5c${literal.slice(1)}`);
+  const decoded = text(plain);
+  return decoded == null ? plain.replace(/[\0-\x1f\x7f-\xff]/g, escapeByte) : visible(decoded);
 }
+
+/** The bytes of a typed key. */
+export const unspell = (typed) =>
+  encode(typed).replace(ESCAPES, (_, byte, character) =>
+    byte ? fromHex(byte) : encode(String.fromCharCode(parseInt(character, 16))),
+  );
+
+/** A key as one line of limited length. */
+export const name = (bytes) => cut(spell(bytes), NAME_CHARACTERS_MAX);
 
 export const toHex = (bytes) => Array.from(bytes, (byte) => byte.charCodeAt(0).toString(16).padStart(2, "0")).join(" ");
 

@@ -25,6 +25,18 @@ export function say(element, text) {
   if (element.textContent !== text) element.textContent = text;
 }
 
+/** Gives `element` the contents of `wanted`. It keeps the nodes that are alike, and with them the focus and the selection. */
+export function morph(element, wanted) {
+  const children = [...wanted.childNodes];
+  while (element.childNodes.length > children.length) element.lastChild.remove();
+  children.forEach((child, at) => {
+    const present = element.childNodes[at];
+    if (!present) element.append(child);
+    else if (present.cloneNode().isEqualNode(child.cloneNode())) morph(present, child);
+    else present.replaceWith(child);
+  });
+}
+
 export function button(label, onclick, attributes = {}) {
   return h("button", { type: "button", onclick, ...attributes }, label);
 }

@@ -1,7 +1,7 @@
 // Changes keys. Each change names the revision that the user has seen, so nobody's change is lost.
 
 import { change } from "./api.js";
-import { encode, fromHex, printable, text, toHex } from "./bytes.js";
+import { encode, fromHex, printable, spell, text, toHex, unspell } from "./bytes.js";
 import { button, h, message } from "./dom.js";
 import { explain } from "./failure.js";
 import { number } from "./format.js";
@@ -25,6 +25,14 @@ const KEEP_LEASE = { ignore_lease: true };
 
 /** Ignores the second click of a double click, which may hit a button that the first one has only just brought up. */
 const deliberate = (onclick) => (event) => event.detail <= 1 && onclick();
+
+/** Whether an editor has text that the user has typed and not saved. */
+export const hasUnsavedText = () => Boolean(document.querySelector(".editor.unsaved"));
+
+/** Asks before an action that would close such an editor. */
+export const mayLeave = () => !hasUnsavedText() || confirm("Discard the text that you have not saved?");
+
+const oninput = (event) => event.currentTarget.classList.add("unsaved");
 
 function field(form) {
   const input = h("textarea", { "aria-label": form.label, class: "mono", rows: "14", spellcheck: "false" });
@@ -95,16 +103,16 @@ export function editor(container, kv, done, value = kv.value) {
     if (save.disabled) return;
     const value = form.read(input.value);
     if (value == null) return outcome.replaceChildren(message("warn", form.wrong));
-    save.disabled = true;
+    save.disabled = input.readOnly = true;
     try {
       const result = await change(kv.key, modified, put(kv.key, value, extra));
-      if (result.done) return done(result.revision);
+      if (result.done) return await done(result.revision);
       conflict(result.kv);
     } catch (error) {
       if (/lease not found/.test(error.message)) leaseEnded();
       else outcome.replaceChildren(explain(error, () => submit(modified, extra)));
     } finally {
-      save.disabled = false;
+      save.disabled = input.readOnly = false;
     }
   }
 
@@ -116,7 +124,7 @@ export function editor(container, kv, done, value = kv.value) {
   container.replaceChildren(
     h(
       "form",
-      { class: "editor", onsubmit },
+      { class: "editor", onsubmit, oninput },
       input,
       hint,
       h(
@@ -131,9 +139,9 @@ export function editor(container, kv, done, value = kv.value) {
   input.focus();
   return {
     /** Warns the user that the key was changed, while the editor is open. */
-    note: (event) => {
-      const { modified } = event.kv;
-      if (!event.deleted) lease = event.kv.lease;
+    note: ({ kv: now, revision }) => {
+      const modified = now?.modified ?? revision;
+      lease = now?.lease ?? lease;
       // No warning while a save is under way: the event may be the user's own change.
       if (modified > seen && !save.disabled)
         hint.textContent = `Somebody changed this key at revision ${number(modified)}. You will see both values when you save.`;
@@ -175,29 +183,32 @@ export function restore(kv) {
   return change(kv.key, 0, put(kv.key, kv.value, lease));
 }
 
-/** Shows a form that creates a key. `done` gets the new key. */
+/** Shows a form that creates a key. `done` gets the new key, and whether the form is still open. */
 export function creator(container, prefix, done) {
   const key = h("input", { class: "mono", required: true, spellcheck: "false", autocapitalize: "none" });
-  key.value = text(prefix) ?? "";
+  key.value = spell(prefix);
   const value = h("textarea", { class: "mono", rows: "8", spellcheck: "false" });
   const outcome = h("div");
   const submit = async (event) => {
     event?.preventDefault();
+    key.readOnly = value.readOnly = true;
     try {
-      const bytes = encode(key.value);
+      const bytes = unspell(key.value);
       const result = await change(bytes, 0, put(bytes, encode(value.value)));
-      if (result.done) return done(bytes);
+      if (result.done) return done(bytes, key.isConnected);
       outcome.replaceChildren(
         message("warn", h("strong", {}, "This key already exists."), " Open it to change its value."),
       );
     } catch (error) {
       outcome.replaceChildren(explain(error, submit));
+    } finally {
+      key.readOnly = value.readOnly = false;
     }
   };
   container.replaceChildren(
     h(
       "form",
-      { class: "editor", onsubmit: submit },
+      { class: "editor", onsubmit: submit, oninput },
       h("h2", {}, "New key"),
       h("label", {}, "Key", key),
       h("label", {}, "Value", value),

@@ -1,5 +1,6 @@
 // Shows what went wrong, and what the user can do about it.
 
+import { to } from "./address.js";
 import { button, h, message } from "./dom.js";
 import { login } from "./session.js";
 
@@ -11,8 +12,6 @@ export function loginForm(done) {
   const submit = h("button", { class: "primary" }, "Log in");
   const onsubmit = async (event) => {
     event.preventDefault();
-    // The login form may be inside an editor's form, which must not be submitted with it.
-    event.stopPropagation();
     submit.disabled = true;
     wrong.textContent = "";
     try {
@@ -37,14 +36,36 @@ export function loginForm(done) {
   );
 }
 
+/** The page's one login form, and what it repeats after the login. */
+let asked = null;
+
+/** Asks for a login at the top of the page, however many of its parts need one. */
+function loginNote(retry) {
+  const note = h("p", { class: "muted" }, "This needs a login.");
+  if (!asked?.form.isConnected) {
+    const retries = new Map();
+    const form = loginForm(() => {
+      form.remove();
+      retries.forEach((repeat, part) => part.isConnected && repeat());
+    });
+    asked = { form, retries };
+    document.getElementById("content").prepend(form);
+    form.username.focus();
+  }
+  asked.retries.set(note, retry);
+  return note;
+}
+
 /** An element for a failed request. `retry` repeats it. */
 export function explain(error, retry) {
-  if (error.wantsLogin) return loginForm(retry);
+  if (error.wantsLogin) return loginNote(retry);
   if (error.code === 7) {
     return message(
       "warn",
       h("strong", {}, "You have no permission for these keys."),
-      " Open a prefix that one of your roles allows, or log in as another user.",
+      " Open ",
+      h("a", { href: to("keys") }, "the keys that your roles allow"),
+      ", or log in as another user.",
     );
   }
   const hints = {

@@ -11,7 +11,7 @@ import { history } from "./history.js";
 import { leaseName } from "./leases.js";
 import { mayWrite } from "./permissions.js";
 import { viewer } from "./value.js";
-import { follow } from "./watch.js";
+import { RETRY_MILLISECONDS, follow } from "./watch.js";
 
 async function leaseOf(id, place) {
   const { TTL: left } = await call("lease/timetolive", { ID: id });
@@ -19,17 +19,19 @@ async function leaseOf(id, place) {
   place.replaceChildren(", ", link, Number(left) > 0 ? ` ends in ${span(Number(left))}` : " has ended");
 }
 
-/** Shows a key. The returned `close` ends its live updates. */
-export function openKey(container, key) {
+/** Shows a key, and calls `onchange` with its `kv`, or `null`, after each change. The returned `close` ends its live updates. */
+export function openKey(container, key, onchange) {
   const ended = new AbortController();
   const title = h("h2", { class: "mono key", tabindex: "-1" }, name(key));
   const facts = h("p", { class: "muted" }, "Reading …");
   const body = h("div", { class: "body" });
-  container.append(title, facts, body);
+  const trouble = h("div");
+  container.append(title, facts, trouble, body);
+  let watching = new AbortController();
   let editing = null;
   let isWritable = false;
-  /** The revision of the value or deletion that is displayed. 0 if there is none. */
-  let shown = 0;
+  /** The newest state that is known: the `kv` at a `revision`. After a deletion, `before` has the former `kv`. */
+  let known = null;
 
   function describe(kv) {
     const lease = h("span");
@@ -41,15 +43,10 @@ export function openKey(container, key) {
   }
 
   function showValue(kv) {
-    // The user's own change arrives twice, as response and as event. Drawing it again would collapse the opened history.
-    if (kv.modified === shown && !editing) return;
-    editing = null;
-    shown = kv.modified;
     describe(kv);
-    const edit = (value) => (editing = editor(body, kv, reload, value));
+    const edit = (value) => (editing = editor(body, kv, closeEditor, value));
     const older = history(kv, isWritable && edit);
-    // Events can overtake the response to the deletion.
-    const ondeleted = (revision) => revision > shown && showDeleted(revision, kv);
+    const ondeleted = (revision) => learn({ kv: null, revision, before: kv });
     body.replaceChildren(
       h(
         "div",
@@ -64,13 +61,11 @@ export function openKey(container, key) {
   }
 
   function showDeleted(revision, kv) {
-    editing = null;
-    shown = revision;
     facts.textContent = "";
     const undo = async () => {
       try {
         await restore(kv);
-        reload();
+        learn(await get(key));
       } catch (error) {
         body.replaceChildren(explain(error, undo));
       }
@@ -85,7 +80,6 @@ export function openKey(container, key) {
   }
 
   function showMissing() {
-    shown = 0;
     facts.textContent = "";
     const older = h("div");
     const search = () => older.replaceChildren(history({ key, modified: 0 }));
@@ -99,38 +93,59 @@ export function openKey(container, key) {
     );
   }
 
-  async function reload() {
-    try {
-      const { kv, revision } = await get(key);
-      isWritable = await mayWrite(key);
-      if (ended.signal.aborted) return revision;
-      if (kv) showValue(kv);
-      else showMissing();
-      return revision;
-    } catch (error) {
-      shown = 0;
-      facts.textContent = "";
-      body.replaceChildren(explain(error, begin));
-      return null;
+  function draw() {
+    if (known.kv) showValue(known.kv);
+    else if (known.before) showDeleted(known.revision, known.before);
+    else showMissing();
+  }
+
+  /** Takes a state from a response or an event. They can overtake each other, and both report the user's own change. */
+  function learn(state) {
+    if (ended.signal.aborted || state.revision < known?.revision) return;
+    // Drawing the same state again would collapse the opened history.
+    if (known && state.kv?.modified === known.kv?.modified) {
+      if (known.kv) known.revision = state.revision;
+      return;
     }
+    if (known) onchange(state.kv);
+    known = state;
+    if (editing) editing.note(state);
+    else draw();
   }
 
-  function take(event) {
-    if (editing) return editing.note(event);
-    if (event.kv.modified <= shown) return;
-    if (event.deleted) showDeleted(event.kv.modified, event.before);
-    else showValue(event.kv);
+  async function closeEditor(savedRevision) {
+    // If this read fails, the watch brings the saved value, or warns that it cannot.
+    if (savedRevision) await get(key).then(learn, () => {});
+    editing = null;
+    draw();
   }
 
+  /** Follows the key from its present state. */
   async function begin() {
-    const revision = await reload();
-    if (revision == null) return;
-    const events = follow({ key: btoa(key), prev_kv: true }, revision + 1, ended.signal);
-    // If the watch fails, the key's last value stays on the page, with a note.
+    watching.abort();
+    watching = new AbortController();
+    const signal = AbortSignal.any([ended.signal, watching.signal]);
+    const warning = message("warn", "This key may have changed: the page gets no updates now.");
     try {
-      for await (const arrived of events) arrived.slice(-1).forEach(take);
-    } catch {
-      if (!ended.signal.aborted) facts.append(" · no longer updating; reload to see changes");
+      const state = await get(key);
+      isWritable = await mayWrite(key);
+      if (signal.aborted) return;
+      // If the cluster has other data now, its revisions say nothing about the known state.
+      if (state.revision < known?.revision) known = { kv: { modified: -1 }, revision: 0 };
+      learn(state);
+      trouble.replaceChildren();
+      const onbreak = (gap) => (gap ? begin() : warning.isConnected || trouble.replaceChildren(warning));
+      for await (const events of follow({ key: btoa(key), prev_kv: true }, { revision: state.revision }, signal, onbreak)) {
+        trouble.replaceChildren();
+        for (const { kv, deleted, before } of events.slice(-1)) {
+          learn({ kv: deleted ? null : kv, revision: kv.modified, before });
+        }
+      }
+    } catch (error) {
+      if (signal.aborted) return;
+      if (!known) facts.textContent = "";
+      trouble.replaceChildren(known ? warning : "", explain(error, begin));
+      if (error.isTransient) setTimeout(() => signal.aborted || begin(), RETRY_MILLISECONDS);
     }
   }
 

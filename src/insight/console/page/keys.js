@@ -1,14 +1,14 @@
 // The browser of keys: prefixes as folders, a page at a time, beside the chosen key.
 
 import { to } from "./address.js";
-import { call, prefixEnd, prefixRange, readKv } from "./api.js";
-import { encode, name, text } from "./bytes.js";
+import { call, prefixEnd, prefixRange, range, readKv } from "./api.js";
+import { name, spell, unspell } from "./bytes.js";
 import { button, h, say } from "./dom.js";
-import { creator } from "./edit.js";
+import { creator, mayLeave } from "./edit.js";
 import { explain } from "./failure.js";
 import { number, plural } from "./format.js";
 import { openKey } from "./key.js";
-import { allowed, mayWrite } from "./permissions.js";
+import { mayWrite, readable } from "./permissions.js";
 import { search } from "./search.js";
 import { follow } from "./session.js";
 
@@ -27,50 +27,38 @@ function folderOf(key, prefix) {
   return slash < 0 ? null : key.slice(0, slash + 1);
 }
 
-/** Yields the entries below `prefix`. It jumps over the keys in a folder, so that a folder of a million keys costs one request.
- * All requests read the revision of the first one, which this member has, so the others need no leader.
- * `ontotal` gets the number of all keys below `prefix`. */
-async function* entries(prefix, ontotal) {
-  const end = prefixEnd(prefix);
-  let from = prefix || "\0";
-  let last = null;
-  let pinned = {};
-  for (;;) {
-    const request = { key: btoa(from), range_end: btoa(end), limit: REQUEST_KEYS, keys_only: true };
-    const {
-      header,
-      kvs = [],
-      more,
-      count = 0,
-    } = await call("kv/range", { ...request, ...pinned }).catch((error) => {
-      if (!error.isCompacted) throw error;
-      return call("kv/range", request);
-    });
-    if (!pinned.revision) ontotal(Number(count));
-    pinned = { revision: header.revision, serializable: true };
-    for (const kv of kvs.map(readKv)) {
-      const folder = folderOf(kv.key, prefix);
-      if (folder == null) yield { kv, key: kv.key };
-      else if (folder !== last) yield { folder: true, key: folder };
-      last = folder;
-      from = kv.key + "\0";
+/** Yields the entries below `prefix` that the user may read. It jumps over the keys in a folder, so that a folder of a million
+ * keys costs one request. All requests read the revision of the first one, which this member has, so the others need no leader. */
+async function* entries(prefix) {
+  let [from, last, pinned] = ["", null, {}];
+  for (const { key, end } of await readable(prefix)) {
+    for (from = from > key ? from : key; from < end; ) {
+      const request = { ...range(from, end), limit: REQUEST_KEYS, keys_only: true };
+      const { header, kvs = [], more } = await call("kv/range", { ...request, ...pinned }).catch((error) => {
+        if (!error.isCompacted) throw error;
+        return call("kv/range", request);
+      });
+      pinned = { revision: header.revision, serializable: true };
+      for (const kv of kvs.map(readKv)) {
+        const folder = folderOf(kv.key, prefix);
+        if (folder == null) yield { kv, key: kv.key };
+        else if (folder !== last) yield { folder: true, key: folder };
+        last = folder;
+        from = folder == null ? `${kv.key}\0` : prefixEnd(folder);
+      }
+      if (!more) break;
     }
-    if (!more) return;
-    if (last != null) from = prefixEnd(last);
-    if (end !== "\0" && from >= end) return;
   }
 }
 
-/** Counts the keys in folders with one request. `folders` has pairs of a prefix and the element that shows its count. */
-async function showCounts(folders) {
-  const success = folders.map(([folder]) => ({
-    request_range: { ...prefixRange(folder), count_only: true, serializable: true },
-  }));
-  // Ignore errors, such as more folders than --max-txn-ops allows: the folder list is useful without counts.
-  const { responses = [] } = await call("kv/txn", { success }).catch(() => ({}));
-  responses.forEach(({ response_range: range }, index) =>
-    say(folders[index][1], plural(Number(range.count ?? 0), "key")),
-  );
+/** Counts the keys that the user may read below each prefix, with one request. The result is empty after an error, such as
+ * more ranges than --max-txn-ops allows, because a list is useful without counts. */
+async function counts(prefixes) {
+  const parts = await Promise.all(prefixes.map(readable));
+  const count = ({ key, end }) => ({ request_range: { ...range(key, end), count_only: true, serializable: true } });
+  const { responses } = await call("kv/txn", { success: parts.flat().map(count) }).catch(() => ({}));
+  const next = (sum) => sum + Number(responses.shift().response_range.count ?? 0);
+  return responses ? parts.map((ranges) => ranges.reduce(next, 0)) : [];
 }
 
 /** The breadcrumb links from "All keys" down to `prefix`. */
@@ -83,10 +71,12 @@ function path(prefix) {
   return links;
 }
 
+const versionOf = (kv) => `version ${number(kv.version)}`;
+
 function item(entry, prefix) {
   // Show the key from the prefix's last slash on, since a typed prefix may end in the middle of a name.
   const shown = name(entry.key.slice(prefix.lastIndexOf("/") + 1)) || name(entry.key);
-  const note = h("span", { class: "note" }, entry.folder ? "" : `version ${number(entry.kv.version)}`);
+  const note = h("span", { class: "note" }, entry.folder ? "" : versionOf(entry.kv));
   const href = to(entry.folder ? "keys" : "key", entry.key);
   const link = h(
     "a",
@@ -97,50 +87,75 @@ function item(entry, prefix) {
   return { element: h("li", {}, link), note };
 }
 
-/** A paged list of the keys and folders directly below `prefix`. Calls `onshown` after adding each of them. */
+/** A paged list of the keys and folders directly below `prefix`. Calls `onshown` after adding some. */
 function listing(prefix, onshown) {
   const items = h("ul", { class: "entries" });
   const end = h("div", { class: "end" });
   const total = h("p", { class: "muted total" });
-  const found = entries(prefix, (count) => say(total, count ? `${plural(count, "key")} in total` : ""));
-  const ended = new AbortController();
+  /** The changes of opened keys, which are newer than the revision that the pages are read at. */
+  const changes = new Map();
+  let [found, isComplete, isClosed] = [null, false, false];
+
+  async function showTotal() {
+    const [[count], [{ key, end }]] = await Promise.all([counts([prefix]), readable(prefix)]);
+    const isAll = key <= (prefix || "\0") && end === prefixEnd(prefix);
+    say(total, count ? `${plural(count, "key")} ${isAll ? "in total" : "that you may read"}` : "");
+  }
+
+  /** Updates, removes or inserts the key's row, unless it belongs to a later page. */
+  function apply(kv, key) {
+    const next = [...items.children].find((row) => row.firstChild.dataset.key >= key);
+    const row = next?.firstChild.dataset.key === key && next.firstChild.className === "leaf" ? next : null;
+    if (!kv) row?.remove();
+    else if (row) say(row.querySelector(".note"), versionOf(kv));
+    else if (next || isComplete) items.insertBefore(item({ key, kv }, prefix).element, next ?? null);
+  }
+
+  function changed(key, kv) {
+    if (!key.startsWith(prefix) || folderOf(key, prefix) != null) return;
+    if (!changes.has(key) || Boolean(changes.get(key)) !== Boolean(kv)) showTotal();
+    changes.set(key, kv);
+    apply(kv, key);
+    if (isComplete) showEnd();
+    onshown();
+  }
+
+  function showEnd() {
+    const none = h("p", { class: "muted" }, prefix ? "No keys have this prefix." : "There are no keys yet.");
+    end.replaceChildren(isComplete ? (items.firstChild ? "" : none) : button("Show more", more));
+  }
 
   async function more() {
     end.replaceChildren(h("p", { class: "muted" }, "Reading …"));
-    const folders = [];
     try {
-      let next = {};
-      for (let shown = 0; shown < PAGE_ENTRIES && !(next = await found.next()).done; shown += 1) {
-        if (ended.signal.aborted) return;
-        const { element, note } = item(next.value, prefix);
-        items.append(element);
-        onshown();
-        if (next.value.folder) folders.push([next.value.key, note]);
+      const page = [];
+      while (page.length < PAGE_ENTRIES && !isClosed && !isComplete) {
+        const { value, done } = await found.next();
+        if (done) isComplete = true;
+        else page.push({ ...value, ...item(value, prefix) });
       }
-      const { length } = items.children;
-      const rest = button("Show more", more);
-      const none = h("p", { class: "muted" }, prefix ? "No keys have this prefix." : "There are no keys yet.");
-      end.replaceChildren(...(next.done ? (length ? [] : [none]) : [rest]));
-      if (folders.length) showCounts(folders);
+      items.append(...page.map(({ element }) => element));
+      changes.forEach(apply);
+      onshown();
+      showEnd();
+      showTotal();
+      const folders = page.filter(({ folder }) => folder);
+      const numbers = folders.length ? await counts(folders.map(({ key }) => key)) : [];
+      numbers.forEach((count, at) => say(folders[at].note, plural(count, "key")));
     } catch (error) {
-      end.replaceChildren(
-        explain(error, () => onfailure()),
-        error.code === 7 ? allowed() : "",
-      );
+      end.replaceChildren(explain(error, begin));
     }
   }
-  let onfailure = more;
-  return {
-    prefix,
-    wanted: "",
-    element: h("div", {}, total, items, end),
-    begin: (restart) => {
-      // A retry must restart the whole listing: the `entries` generator cannot continue after it has thrown.
-      onfailure = restart;
-      more();
-    },
-    close: () => ended.abort(),
-  };
+
+  /** A retry begins here too, because `entries` cannot continue after it has thrown. */
+  function begin() {
+    found = entries(prefix);
+    items.replaceChildren();
+    more();
+  }
+
+  begin();
+  return { prefix, wanted: "", element: h("div", {}, total, items, end), changed, close: () => (isClosed = true) };
 }
 
 /** Whether typed text opens as a key, not as a prefix: the key exists, and is not also a folder with other keys. */
@@ -162,14 +177,14 @@ export function open(content, place) {
   const typed = field("Key or prefix");
   const go = async (event) => {
     event.preventDefault();
-    const [key, from] = [encode(typed.value), location.hash];
+    const [key, from] = [unspell(typed.value), location.hash];
     const page = (await isWholeKey(key)) ? "key" : "keys";
     if (location.hash === from) location.hash = to(page, key);
   };
   const sought = field("Search in the names below", { type: "search" });
   const find = (event) => {
     event.preventDefault();
-    const address = to("keys", shown.prefix, encode(sought.value));
+    const address = to("keys", shown.prefix, unspell(sought.value));
     if (location.hash === address) showList(shown.prefix, shown.wanted);
     else location.hash = address;
   };
@@ -203,10 +218,9 @@ export function open(content, place) {
   function showList(prefix, wanted = "") {
     shown?.close();
     shown = wanted ? search(prefix, wanted, mark) : listing(prefix, mark);
-    sought.value = text(wanted) ?? "";
+    sought.value = spell(wanted);
     list.replaceChildren(shown.element);
     trail.replaceChildren(...path(prefix));
-    shown.begin(() => showList(prefix, wanted));
   }
 
   function showDetail(view) {
@@ -217,11 +231,15 @@ export function open(content, place) {
   }
 
   function create() {
+    if (!mayLeave()) return;
     detail.replaceChildren();
     showDetail({ close() {} });
-    creator(detail, shown.prefix, (key) => {
-      showList(shown.prefix);
-      location.hash = to("key", key);
+    creator(detail, shown.prefix, (key, isOpen) => {
+      showList(shown.prefix, shown.wanted);
+      if (!isOpen) return;
+      detail.replaceChildren();
+      if (location.hash === to("key", key)) move({ page: "key", key });
+      else location.hash = to("key", key);
     });
   }
 
@@ -234,8 +252,8 @@ export function open(content, place) {
     const fits = shown && (isKey ? isListed() : shown.prefix === key && shown.wanted === wanted);
     if (!fits) showList(isKey ? parent(key) : key, isKey ? "" : wanted);
     detail.replaceChildren();
-    showDetail(isKey ? { key, ...openKey(detail, key) } : null);
-    typed.value = text(key) ?? "";
+    showDetail(isKey ? { key, ...openKey(detail, key, (kv) => shown.changed(key, kv)) } : null);
+    typed.value = spell(key);
     // On narrow screens the opened key hides the key list, which had the focus. So focus the key's title.
     if (isKey && list.offsetParent === null) detail.querySelector("h2").focus();
     if (!isKey) {

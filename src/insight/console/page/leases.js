@@ -3,10 +3,12 @@
 import { to } from "./address.js";
 import { call, leases } from "./api.js";
 import { name } from "./bytes.js";
-import { button, h, message, say, table } from "./dom.js";
+import { button, h, message, morph, table } from "./dom.js";
 import { explain } from "./failure.js";
 import { number, period, plural } from "./format.js";
+import { isCutOff } from "./session.js";
 
+const REFRESH_MILLISECONDS = 3000;
 const ONLY_ROOT = "Only a user with the role root sees";
 
 /** Formats a lease id as 16 characters of hex, as `etcdctl` does. The gateway sends it as a signed decimal number. */
@@ -27,50 +29,37 @@ function keyLink({ key: encoded, cut }, attributes) {
   return h("a", { href: to(cut ? "keys" : "key", key), ...attributes }, h("span", {}, name(key), cut ? "…" : ""));
 }
 
-function row({ id, granted_ttl: granted, count, more, first }) {
-  const left = h("td", { "data-label": "Remaining" }, "…");
+async function row({ id, granted_ttl: granted, count, more, first }) {
   // The remaining TTL needs a separate request, since only the leader knows it.
-  timeToLive(id).then(
-    (response) => say(left, remaining(response)),
-    () => say(left, "unknown"),
-  );
+  const left = isCutOff() ? "unknown" : await timeToLive(id).then(remaining, () => "unknown");
   return h(
     "tr",
     {},
     h("th", { scope: "row" }, h("a", { class: "mono", href: to("leases", leaseName(id)) }, leaseName(id))),
     h("td", { "data-label": "TTL" }, period(Number(granted))),
-    left,
+    h("td", { "data-label": "Remaining" }, left),
     h("td", { "data-label": "Keys" }, `${more ? "over " : ""}${number(count)}`),
     h("td", { class: "first" }, first && keyLink(first, { class: "mono" })),
   );
 }
 
-function list() {
+/** The first `pages` pages of leases. */
+async function list(pages, onmore) {
   const { element, body } = table("leases", ["Lease", "TTL", "Remaining", "Keys", "First key"]);
-  const end = h("div", { class: "end" });
-  async function more(query) {
-    end.replaceChildren(h("p", { class: "muted" }, "Reading …"));
-    try {
+  let query = "";
+  try {
+    for (let page = 0; page < pages && query != null; page += 1) {
       const { leases: found, next } = await leases(query);
-      body.append(...found.map(row));
-      element.hidden = !body.children.length;
-      const all = h(
-        "p",
-        { class: "muted" },
-        element.hidden ? "There are no leases." : plural(body.children.length, "lease"),
-      );
-      end.replaceChildren(next == null ? all : button("Show more", () => more(`from=${next}`)));
-    } catch (error) {
-      const denied = message(
-        "info",
-        `${ONLY_ROOT} all leases. You can open a lease by its id, or from one of its keys.`,
-      );
-      end.replaceChildren(error.code === 7 ? denied : explain(error, () => more(query)));
+      body.append(...(await Promise.all(found.map(row))));
+      query = next == null ? null : `from=${next}`;
     }
+  } catch (error) {
+    if (error.code !== 7) throw error;
+    return message("info", `${ONLY_ROOT} all leases. You can open a lease by its id, or from one of its keys.`);
   }
-  element.hidden = true;
-  more("");
-  return h("div", {}, element, end);
+  const { length } = body.children;
+  const all = h("p", { class: "muted" }, length ? plural(length, "lease") : "There are no leases.");
+  return h("div", {}, length > 0 && element, h("div", { class: "end" }, query == null ? all : button("Show more", onmore)));
 }
 
 async function keysOf(id) {
@@ -94,23 +83,12 @@ async function keysOf(id) {
   }
 }
 
-function one(id) {
-  const place = h("div", { class: "sections" });
-  async function show() {
-    place.replaceChildren(h("p", { class: "muted" }, "Reading …"));
-    try {
-      const response = await timeToLive(id);
-      if (Number(response.TTL) < 0)
-        return place.replaceChildren(message("info", "This lease has ended, or never existed."));
-      const facts = `Ends in ${remaining(response)} unless it is renewed. Its TTL is ${period(Number(response.grantedTTL))}.`;
-      const title = h("h2", { class: "mono key" }, leaseName(id));
-      place.replaceChildren(h("div", {}, title, h("p", { class: "muted" }, facts)), await keysOf(id));
-    } catch (error) {
-      place.replaceChildren(explain(error, show));
-    }
-  }
-  show();
-  return place;
+async function one(id) {
+  const response = await timeToLive(id);
+  if (Number(response.TTL) < 0) return message("info", "This lease has ended, or never existed.");
+  const facts = `Ends in ${remaining(response)} unless it is renewed. Its TTL is ${period(Number(response.grantedTTL))}.`;
+  const title = h("h2", { class: "mono key" }, leaseName(id));
+  return h("div", { class: "sections" }, h("div", {}, title, h("p", { class: "muted" }, facts)), await keysOf(id));
 }
 
 export function open(content, begin) {
@@ -123,10 +101,28 @@ export function open(content, begin) {
     if (location.hash === to("leases", key)) move({ key });
     else location.hash = to("leases", key);
   };
+  let [draw, timer, turn] = [null, 0, 0];
+  function close() {
+    clearTimeout(timer);
+    return (turn += 1);
+  }
+  /** Shows what `draw` resolves to, now and every few seconds. */
+  async function refresh() {
+    const own = close();
+    const shown = document.hidden ? null : await draw().catch((error) => error);
+    if (own !== turn) return;
+    if (shown instanceof Error) place.replaceChildren(explain(shown, refresh));
+    else if (shown) morph(place, h("div", {}, shown));
+    if (!shown?.wantsLogin) timer = setTimeout(refresh, REFRESH_MILLISECONDS);
+  }
   function move({ key }) {
     typed.value = key;
     const id = parse(key);
-    place.replaceChildren(id ? one(id) : key ? message("warn", "The id of a lease has up to 16 hex digits.") : list());
+    let pages = 1;
+    const onmore = () => ((pages += 1), refresh());
+    draw = async () => (id ? one(id) : key ? message("warn", "The id of a lease has up to 16 hex digits.") : list(pages, onmore));
+    place.replaceChildren(h("p", { class: "muted" }, "Reading …"));
+    refresh();
   }
   content.append(
     h("h1", {}, "Leases"),
@@ -134,5 +130,5 @@ export function open(content, begin) {
     place,
   );
   move(begin);
-  return { move, close() {} };
+  return { move, close };
 }

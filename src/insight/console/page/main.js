@@ -2,6 +2,7 @@
 
 import { here } from "./address.js";
 import { button, h, say } from "./dom.js";
+import { hasUnsavedText, mayLeave } from "./edit.js";
 import * as keys from "./keys.js";
 import * as leases from "./leases.js";
 import { showBanner } from "./majority.js";
@@ -24,8 +25,6 @@ const content = document.getElementById("content");
 let open = null;
 
 function show() {
-  // `#content` is not a route: it is the target of the accessibility link that skips the navigation.
-  if (location.hash === "#content") return;
   const place = here();
   const page = Object.hasOwn(PAGES, place.page) ? PAGES[place.page] : overview;
   document.querySelectorAll("[data-page]").forEach((link) => {
@@ -55,6 +54,7 @@ function showUser() {
 }
 
 function leave() {
+  if (!mayLeave()) return;
   logout();
   // Reopen the page, so that no data of the logged-out user stay visible.
   open.view.close();
@@ -79,7 +79,12 @@ function showNotice() {
   say(document.getElementById("brand"), own?.name || "Urd");
 }
 
-addEventListener("hashchange", show);
+addEventListener("hashchange", ({ oldURL }) => {
+  // `#content` is not a route: it is the target of the accessibility link that skips the navigation.
+  if (location.hash !== "#content" && mayLeave()) show();
+  else history.replaceState(null, "", oldURL);
+});
+addEventListener("beforeunload", (event) => hasUnsavedText() && event.preventDefault());
 show();
 follow(showUser);
 follow(showNotice);

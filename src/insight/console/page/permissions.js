@@ -1,20 +1,17 @@
 // The permissions of the logged-in user. They only decide what the page offers: the member checks each request itself.
 
-import { to } from "./address.js";
-import { call } from "./api.js";
-import { name } from "./bytes.js";
-import { h } from "./dom.js";
+import { NO_END, call, prefixEnd } from "./api.js";
 import { session } from "./session.js";
 
 /** The names of a user's roles. */
 export const rolesOf = async (user) => (await call("auth/user/get", { name: user })).roles ?? [];
 
-/** The permissions of a role. `end` is empty for a single key, and `\0` for all keys from `key` on. */
+/** The permissions of a role. Each covers the keys from `key` to before `end`. */
 export async function permissionsOf(role) {
   const { perm = [] } = await call("auth/role/get", { role });
   return perm.map(({ key = "", range_end: end = "", permType: type = "READ" }) => ({
     key: atob(key),
-    end: atob(end),
+    end: end === btoa("\0") ? NO_END : atob(end) || `${atob(key)}\0`,
     reads: type !== "WRITE",
     writes: type !== "READ",
   }));
@@ -38,26 +35,25 @@ export async function mayWrite(key) {
   const { status, user } = session;
   if (!status?.authentication || status.root) return true;
   if (!user) return false;
-  const covers = ({ key: begin, end }) =>
-    key == null || (end ? key >= begin && (end === "\0" || key < end) : key === begin);
+  const covers = ({ key: begin, end }) => key == null || (key >= begin && key < end);
   return own().then(
     (permissions) => permissions.some((permission) => permission.writes && covers(permission)),
     () => true,
   );
 }
 
-/** A list of links to the keys and prefixes that the user may read. It fills once the permissions are fetched. */
-export function allowed() {
-  const list = h("ul", { class: "entries" });
-  const link = ({ key, end }) =>
-    h(
-      "a",
-      { class: end ? "folder" : "leaf", href: to(end ? "keys" : "key", key) },
-      h("span", {}, name(key)),
-      h("span", { class: "note" }, "allowed by your roles"),
-    );
-  const show = (found) => list.append(...found.filter(({ reads }) => reads).map((one) => h("li", {}, link(one))));
-  // If the permissions cannot be fetched, the list stays empty. The caller still shows its "no permission" message.
-  if (session.user) own().then(show, () => {});
-  return list;
+/** The ranges below `prefix` that the user may read, in order and without overlaps. If there are none or they are unknown, the
+ * result is the whole prefix, so that the member decides. */
+export async function readable(prefix) {
+  const whole = { key: prefix, end: prefixEnd(prefix) };
+  const granted = session.user && !session.status?.root ? await own().catch(() => []) : [];
+  const ranges = [];
+  for (const { key, end } of granted.filter(({ reads }) => reads).sort((a, b) => (a.key < b.key ? -1 : 1))) {
+    const last = ranges.at(-1);
+    const part = { key: [key, last?.end ?? whole.key].sort()[1], end: [end, whole.end].sort()[0] };
+    if (part.key >= part.end) continue;
+    if (part.key === last?.end) last.end = part.end;
+    else ranges.push(part);
+  }
+  return ranges.length ? ranges : [whole];
 }

@@ -2,12 +2,12 @@
 // rights of the user. Each step is bounded, and the user asks for the next one.
 
 import { to } from "./address.js";
-import { call, prefixEnd } from "./api.js";
+import { call, range } from "./api.js";
 import { name } from "./bytes.js";
 import { button, h, say } from "./dom.js";
 import { explain } from "./failure.js";
 import { number, plural } from "./format.js";
-import { allowed } from "./permissions.js";
+import { readable } from "./permissions.js";
 
 /** A search pauses after this many matches, keys read or bytes of keys read, until the user continues it. */
 const STEP_MATCHES = 100;
@@ -36,13 +36,14 @@ export function search(prefix, wanted, onshown) {
   const items = h("ul", { class: "entries" });
   const end = h("div", { class: "end" });
   const needle = folded(wanted);
-  let [from, limit, searched, total] = [prefix || "\0", REQUEST_KEYS_MIN, 0, 0];
+  /** `ranges` has the keys that remain to be searched. */
+  let [ranges, limit, searched, total] = [null, REQUEST_KEYS_MIN, 0, 0];
   let [isStopped, isClosed] = [false, false];
 
   /** Reads the next keys, and lists the matches, charging the budget `step`. Returns whether keys remain to be searched. */
   async function next(step) {
-    const range = { key: btoa(from), range_end: btoa(prefixEnd(prefix)) };
-    const response = await call("kv/range", { ...range, limit, keys_only: true, serializable: true });
+    const [rest] = ranges;
+    const response = await call("kv/range", { ...range(rest.key, rest.end), limit, keys_only: true, serializable: true });
     const keys = (response.kvs ?? []).map(({ key }) => atob(key));
     const bytes = keys.reduce((sum, key) => sum + key.length, 0);
     total = searched + Number(response.count ?? 0);
@@ -55,11 +56,12 @@ export function search(prefix, wanted, onshown) {
         items.append(item(key, prefix.lastIndexOf("/") + 1, at, needle.length));
         step.matches -= 1;
       }
-      from = key + "\0";
+      rest.key = key + "\0";
       searched += 1;
       step.keys -= 1;
     }
-    return Boolean(response.more);
+    if (!response.more) ranges.shift();
+    return ranges.length > 0;
   }
 
   async function more() {
@@ -67,20 +69,28 @@ export function search(prefix, wanted, onshown) {
     isStopped = false;
     end.replaceChildren(button("Stop", () => (isStopped = true)));
     try {
+      if (!searched) ranges = await readable(prefix);
       let hasMore = true;
       while (hasMore && !isStopped && !isClosed && Object.values(step).every((left) => left > 0)) {
         hasMore = await next(step);
-        const scope = hasMore ? `the first ${number(searched)} of ${plural(total, "key")}` : plural(searched, "key");
+        const all = `${ranges.length > 1 ? "at least " : ""}${plural(total, "key")}`;
+        const scope = hasMore ? `the first ${number(searched)} of ${all}` : plural(searched, "key");
         say(progress, `${number(items.children.length)} found in ${scope}`);
         onshown();
       }
       end.replaceChildren(hasMore ? button("Search further", more) : "");
     } catch (error) {
       if (!searched) say(progress, "");
-      end.replaceChildren(explain(error, more), error.code === 7 ? allowed() : "");
+      end.replaceChildren(explain(error, more));
     }
   }
 
+  function changed(key, kv) {
+    const link = [...items.querySelectorAll("a")].find(({ dataset }) => dataset.key === key);
+    link?.replaceChildren(link.firstChild, kv ? "" : h("span", { class: "note" }, "deleted"));
+  }
+
   say(progress, "Searching …");
-  return { prefix, wanted, element: h("div", {}, progress, items, end), begin: more, close: () => (isClosed = true) };
+  more();
+  return { prefix, wanted, element: h("div", {}, progress, items, end), changed, close: () => (isClosed = true) };
 }

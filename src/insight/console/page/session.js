@@ -29,6 +29,9 @@ export function follow(listener) {
   return () => listeners.delete(listener);
 }
 
+/** Whether the member cannot be reached, or cannot know of new changes. */
+export const isCutOff = () => Boolean(session.error) || session.status?.majority.has_leader === false;
+
 const notify = () => listeners.forEach((listener) => listener());
 
 export async function login(name, password) {

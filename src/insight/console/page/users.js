@@ -1,7 +1,7 @@
 // The page of users and roles. `root` sees all of them. Other users see only themselves and their own roles.
 
 import { to } from "./address.js";
-import { call, prefixEnd } from "./api.js";
+import { NO_END, call, prefixEnd } from "./api.js";
 import { brief, name } from "./bytes.js";
 import { button, h, message, table } from "./dom.js";
 import { explain } from "./failure.js";
@@ -22,11 +22,11 @@ function some(items, show, none) {
 
 function keys({ key, end }) {
   const link = (page, label) => h("a", { class: "mono", href: to(page, key) }, label);
-  if (!end) return [link("key", name(key))];
-  if (key <= "\0" && end === "\0") return [h("a", { href: to("keys") }, "all keys")];
+  if (end === `${key}\0`) return [link("key", name(key))];
+  if (key <= "\0" && end === NO_END) return [h("a", { href: to("keys") }, "all keys")];
   if (end === prefixEnd(key)) return ["keys that begin with ", link("keys", name(key))];
   const mono = (bound) => h("span", { class: "mono" }, name(bound));
-  return end === "\0" ? ["keys from ", mono(key), " on"] : ["keys from ", mono(key), " to before ", mono(end)];
+  return end === NO_END ? ["keys from ", mono(key), " on"] : ["keys from ", mono(key), " to before ", mono(end)];
 }
 
 function permission(granted) {

@@ -1,54 +1,58 @@
 // A live list of changes below a prefix.
 
 import { to } from "./address.js";
-import { Failure, call, prefixRange, readKv, stream } from "./api.js";
-import { encode, name, text } from "./bytes.js";
+import { call, prefixRange, readKv, watch } from "./api.js";
+import { encode, name, spell, text, unspell } from "./bytes.js";
 import { button, h, message, say } from "./dom.js";
 import { explain } from "./failure.js";
 import { bytes, number, plural } from "./format.js";
 import { isSecret, kindOf } from "./kubernetes.js";
+import { follow as followSession, isCutOff } from "./session.js";
 
 const SHOWN_EVENTS = 200;
 const PREVIEW_CHARACTERS = 160;
-const RETRY_MILLISECONDS = 1000;
+export const RETRY_MILLISECONDS = 1000;
+/** Progress responses keep the position of a quiet watch ahead of compactions. */
+const PROGRESS_MILLISECONDS = 5000;
 
-/** Yields the events from revision `start` on, until the connection ends. `range` is a part of etcd's create request. */
-async function* once(range, start, signal) {
-  const request = { create_request: { ...range, start_revision: String(start) } };
-  for await (const result of stream("watch", [request], signal)) {
-    if (result.canceled) {
-      const compacted = Number(result.compact_revision ?? 0);
-      const failure = new Failure(result.cancel_reason || "The member ended the watch.", compacted ? 11 : 7);
-      throw Object.assign(failure, { compacted });
-    }
-    yield (result.events ?? []).map((event) => ({
-      deleted: event.type === "DELETE",
-      kv: readKv(event.kv),
-      before: event.prev_kv ? readKv(event.prev_kv) : null,
-    }));
-  }
-}
+const readEvent = (event) => ({
+  deleted: event.type === "DELETE",
+  kv: readKv(event.kv),
+  before: event.prev_kv ? readKv(event.prev_kv) : null,
+});
 
-/** Yields lists of the events in `range` from revision `start` on, and reconnects whenever the watch breaks. Before that it calls
- * `onbreak`: with the compacted revision if events may be missing, and with 0 otherwise. */
-export async function* follow(range, start, signal, onbreak = () => {}) {
-  let next = start;
+/** Yields lists of the events after `position.revision`, which it advances, and an empty list whenever it has connected. A
+ * position without a revision begins now. `range` is a part of etcd's create request. If the watch breaks, it calls `onbreak`
+ * and connects again. The argument then says why events may be missing, if they may. */
+export async function* follow(range, position, signal, onbreak) {
   while (!signal.aborted) {
-    let compacted = 0;
+    let gap = "";
+    // The watch of a member without a leader stays open, but is silent.
+    const cutOff = new AbortController();
+    const unfollow = followSession(() => isCutOff() && cutOff.abort());
+    const ended = AbortSignal.any([signal, cutOff.signal]);
     try {
-      for await (const events of once(range, next, signal)) {
-        yield events;
-        if (events.length) next = events.at(-1).kv.modified + 1;
+      const { header } = await call("kv/range", { key: range.key, range_end: range.range_end, count_only: true });
+      const now = Number(header.revision);
+      if (now < position.revision) gap = "Changes may be missing: the cluster now has other data, with a lower revision.";
+      position.revision = Math.min(now, position.revision ?? now);
+      const request = { ...range, start_revision: String(position.revision + 1) };
+      for await (const result of gap || ended.aborted ? [] : watch(request, ended, PROGRESS_MILLISECONDS)) {
+        const { events = [] } = result;
+        if (result.watch_id === "-1") position.revision = Math.max(position.revision, Number(result.header.revision));
+        if (events.length) position.revision = Number(events.at(-1).kv.mod_revision);
+        yield events.map(readEvent);
       }
     } catch (error) {
-      if (signal.aborted) return;
-      compacted = error.compacted ?? 0;
-      // Retry only after a compaction, an unreachable member (code 0) or UNAVAILABLE (code 14), such as a missing leader.
-      if (!compacted && error.code !== 0 && error.code !== 14) throw error;
-      next = Math.max(next, compacted);
+      if (error.compacted) {
+        gap = `Changes before revision ${number(error.compacted)} may be missing: they were compacted.`;
+        position.revision = error.compacted - 1;
+      } else if (!error.isTransient) throw error;
+    } finally {
+      unfollow();
     }
     if (signal.aborted) return;
-    onbreak(compacted);
+    onbreak(gap);
     await new Promise((resolve) => setTimeout(resolve, RETRY_MILLISECONDS));
   }
 }
@@ -79,7 +83,8 @@ export function open(content, { key: begin }) {
   let ended = new AbortController();
   let isPaused = false;
   let count = 0;
-  let waiting = [];
+  /** The newest events that are not drawn yet, and the number of all such events. */
+  let [waiting, undrawn] = [[], 0];
   const typed = h("input", {
     "aria-label": "Prefix",
     placeholder: "Prefix (empty: all keys)",
@@ -96,7 +101,7 @@ export function open(content, { key: begin }) {
   });
   const submit = (event) => {
     event.preventDefault();
-    const wanted = to("watch", encode(typed.value));
+    const wanted = to("watch", unspell(typed.value));
     if (location.hash === wanted) start();
     else location.hash = wanted;
   };
@@ -105,15 +110,10 @@ export function open(content, { key: begin }) {
 
   /** Adds the queued events to the top of the list in one batch. While paused, only shows how many are queued. */
   function draw() {
-    if (isPaused) return describe(`Paused, ${plural(waiting.length, "new change")}`);
+    if (isPaused) return describe(`Paused, ${plural(undrawn, "new change")}`);
     const time = new Date().toLocaleTimeString();
-    list.prepend(
-      ...waiting
-        .slice(-SHOWN_EVENTS)
-        .reverse()
-        .map((event) => row(event, time)),
-    );
-    waiting = [];
+    list.prepend(...waiting.reverse().map((event) => row(event, time)));
+    [waiting, undrawn] = [[], 0];
     while (list.children.length > SHOWN_EVENTS) list.lastChild.remove();
     describe("Live");
   }
@@ -122,43 +122,41 @@ export function open(content, { key: begin }) {
     if (!events.length) return;
     count += events.length;
     if (!waiting.length && !isPaused) requestAnimationFrame(draw);
-    waiting.push(...events);
+    undrawn += events.length;
+    waiting = waiting.concat(events).slice(-SHOWN_EVENTS);
     if (isPaused) draw();
-    // Bound the queue of events during a long pause: only the newest ones will be shown.
-    if (waiting.length > 10 * SHOWN_EVENTS) waiting.splice(0, waiting.length - SHOWN_EVENTS);
   }
 
-  async function start() {
+  function start() {
     ended.abort();
     ended = new AbortController();
-    const { signal } = ended;
     list.replaceChildren();
+    [count, waiting, undrawn] = [0, [], 0];
+    resume({}, ended.signal);
+  }
+
+  async function resume(position, signal) {
     trouble.replaceChildren();
-    [count, waiting] = [0, []];
     describe("Connecting …");
-    const onbreak = (compacted) => {
-      describe("The connection broke. Trying again …");
-      if (!compacted) return;
-      const text = `Changes before revision ${number(compacted)} may be missing: they were compacted.`;
-      trouble.replaceChildren(message("warn", text));
+    const onbreak = (gap) => {
+      if (position.revision) describe("Interrupted. The missed changes will follow …");
+      if (gap) trouble.replaceChildren(message("warn", gap));
     };
     try {
-      const { header } = await call("kv/range", { ...prefixRange(prefix), limit: 1, keys_only: true });
-      for await (const events of follow(prefixRange(prefix), Number(header.revision) + 1, signal, onbreak)) {
-        if (signal.aborted) return;
+      for await (const events of follow(prefixRange(prefix), position, signal, onbreak)) {
         if (!isPaused) describe("Live");
         take(events);
       }
     } catch (error) {
       if (signal.aborted) return;
       describe("Stopped");
-      trouble.replaceChildren(explain(error, start));
+      trouble.replaceChildren(explain(error, () => resume(position, signal)));
     }
   }
 
   function move({ key }) {
     prefix = key;
-    typed.value = text(prefix) ?? "";
+    typed.value = spell(prefix);
     start();
   }
 

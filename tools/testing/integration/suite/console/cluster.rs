@@ -58,7 +58,18 @@ fn the_overview_shows_upkeep_and_a_lost_majority() {
     browser.wait("[...document.querySelectorAll('.problems code')].some((it) => it.textContent.startsWith('urdctl member remove '))");
     put(&endpoint, "/busy/a", "x".repeat(100_000));
     browser.wait("document.querySelector('.ranking a')?.textContent === '/busy/'");
+    browser.open(&format!("{page}#/watch//app/"));
+    browser.wait_for_text("Live");
     cluster.kill(&third);
+    browser.wait_for_text("Interrupted.");
+    cluster.launch(&third);
+    cluster.wait_until_healthy(&third);
+    put(&cluster.endpoint(&third), "/app/a", "meanwhile");
+    browser.wait_for_text("meanwhile");
+    browser.click("/app/a");
+    browser.wait_for_text("version 2");
+    cluster.kill(&third);
+    browser.wait_for_text("This key may have changed");
     browser.wait_for_text("The majority is lost");
     browser.wait_for_text(&format!("Start the missing members ({second}, {third})"));
     browser.click("Leases");

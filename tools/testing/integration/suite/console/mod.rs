@@ -6,6 +6,7 @@ mod foreign_pages;
 mod objects;
 mod page;
 mod pictures;
+mod updates;
 
 use std::time::Duration;
 

@@ -279,6 +279,8 @@ fn login(browser: &Browser, endpoint: &str, page: &str) {
     browser.press("Enter");
     browser.wait_for_text("The member is healthy");
     browser.value("location.hash = '#/keys/'");
+    browser.wait_for_text("keys that you may read");
+    browser.value("location.hash = '#/keys//many/'");
     browser.wait_for_text("You have no permission for these keys.");
     browser.value("location.hash = '#/key//app/config'");
     browser.wait_for_text("\"level\": \"debug\"");
