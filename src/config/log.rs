@@ -1,5 +1,7 @@
 //! Which lines are logged, their format, and the files that they are written to.
 
+use std::ffi::OsString;
+use std::os::unix::ffi::OsStringExt;
 use std::path::PathBuf;
 use std::str::FromStr;
 use std::time::Duration;
@@ -85,15 +87,25 @@ pub enum Output {
     File(PathBuf),
 }
 
-impl From<&str> for Output {
+impl FromStr for Output {
+    type Err = String;
+
     /// Parses an item of `--log-outputs`.
-    fn from(text: &str) -> Output {
-        match text {
+    fn from_str(text: &str) -> Result<Output, String> {
+        if let Some(url) = text.strip_prefix("file:") {
+            let path = url.strip_prefix("//localhost").or(url.strip_prefix("//")).unwrap_or(url);
+            if !path.starts_with('/') || path.contains(['?', '#']) {
+                return Err(format!("{text} is not a URL like file:///var/log/urd.log"));
+            }
+            let bytes = percent_encoding::percent_decode_str(path).collect();
+            return Ok(Output::File(OsString::from_vec(bytes).into()));
+        }
+        Ok(match text {
             "default" | "stderr" => Output::Stderr,
             "systemd/journal" => Output::Journal,
             "stdout" => Output::Stdout,
             path => Output::File(path.into()),
-        }
+        })
     }
 }
 

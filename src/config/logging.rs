@@ -34,7 +34,10 @@ pub(super) fn build(
     if output_names.len() > 1 && output_names.iter().any(|name| name == "default") {
         return invalid("multi logoutput for \"default\" is not supported yet");
     }
-    let outputs: Vec<_> = output_names.iter().map(|name| Output::from(name.as_str())).collect();
+    let outputs: Vec<Output> = match output_names.iter().map(|name| name.parse()).collect() {
+        Ok(outputs) => outputs,
+        Err(error) => return invalid(format!("--log-outputs: {error}")),
+    };
     Ok(LoggingOptions {
         level: settings.read("log-level", str::parse)?,
         format: settings.read("log-format", str::parse)?,

@@ -252,8 +252,13 @@ fn levels_and_outputs_have_etcds_names() {
         "xml".parse::<LogFormat>().unwrap_err(),
         "unknown log format: xml, supported values json, console"
     );
-    assert_eq!(Output::from("default"), Output::Stderr);
-    assert_eq!(Output::from("systemd/journal"), Output::Journal);
-    assert_eq!(Output::from("stdout"), Output::Stdout);
-    assert_eq!(Output::from("/var/log/urd"), Output::File("/var/log/urd".into()));
+    assert_eq!("default".parse(), Ok(Output::Stderr));
+    assert_eq!("systemd/journal".parse(), Ok(Output::Journal));
+    assert_eq!("stdout".parse(), Ok(Output::Stdout));
+    for text in ["/log/a b", "file:///log/a%20b", "file://localhost/log/a b", "file:/log/a b"] {
+        assert_eq!(text.parse(), Ok(Output::File("/log/a b".into())), "{text}");
+    }
+    for text in ["file://host/log", "file://urd.log", "file:///log?a", "file:"] {
+        assert!(text.parse::<Output>().is_err(), "{text}");
+    }
 }
