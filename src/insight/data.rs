@@ -2,6 +2,9 @@
 
 use std::sync::atomic::AtomicI64;
 
+use urd_base::mutex::Mutex;
+
+use crate::growth::Growth;
 use crate::member_report::MemberReports;
 use crate::samples::LoadSamples;
 use urd_api::busiest::Busiest;
@@ -14,6 +17,7 @@ pub struct ConsoleData {
     pub samples: LoadSamples,
     /// When a client last saved a snapshot, in nanoseconds of Unix time.
     pub backed_up: AtomicI64,
+    pub growth: Mutex<Growth>,
 }
 
 impl ConsoleData {
@@ -21,6 +25,7 @@ impl ConsoleData {
         Self {
             busiest: Busiest::new(shards),
             backed_up: AtomicI64::new(0),
+            growth: Mutex::default(),
             member_reports: MemberReports::default(),
             samples: LoadSamples::default(),
         }

@@ -150,6 +150,8 @@ pub struct HealthReport {
     pub token_probe: Option<Vec<u8>>,
     #[prost(bool, tag = "21")]
     pub lacks_inodes: bool,
+    #[prost(double, tag = "22")]
+    pub growth_bytes_per_second: f64,
 }
 
 #[derive(Clone, Copy, PartialEq, Message, Serialize)]

@@ -192,7 +192,7 @@ impl UsageTally {
             word_parts: 0,
             total: UsageRow { name: request.prefix.clone(), ..UsageRow::default() },
             prefixes: Ranking::new(limit, bytes),
-            largest_keys: Ranking::new(limit, bytes),
+            largest_keys: Ranking::new(limit, |row| row.live_bytes),
             most_rewritten_keys: Ranking::new(limit, |row| row.history_versions),
             request,
         }

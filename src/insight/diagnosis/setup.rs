@@ -245,5 +245,6 @@ pub(super) fn notes(facts: &Facts) -> Vec<String> {
              they restart",
         ),
     ];
-    notes.into_iter().filter(|(applies, _)| *applies).map(|(_, it)| it.to_owned()).collect()
+    let notes = notes.into_iter().filter(|(applies, _)| *applies).map(|(_, it)| it.to_owned());
+    notes.chain(super::storage::growth_note(facts)).collect()
 }

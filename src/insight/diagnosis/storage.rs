@@ -17,6 +17,9 @@ const QUOTA_WARNING_PERCENT: u64 = 80;
 /// Old versions are worth a finding from this number on, or from this share of the quota.
 const OLD_VERSIONS_MAX: u64 = 100_000;
 const UNCOMPACTED_PERCENT: u64 = 25;
+const NOTED_OLD_VERSIONS_MIN: u64 = 100;
+const FORECAST_MAX: Duration = Duration::from_secs(365 * DAY_SECONDS as u64);
+const COMPACT_AUTOMATICALLY: &str = "Unless a client such as Kubernetes will compact, set --auto-compaction-retention=1h on all members";
 /// A compaction cannot be undone, so it is advised only if it frees this share of the space in use.
 const FREED_PERCENT_MIN: u64 = 5;
 /// As in the bundled alert.
@@ -341,9 +344,9 @@ fn has_many_old_versions(facts: &Facts) -> bool {
     facts.details.old_versions >= OLD_VERSIONS_MAX.max(facts.details.live_keys)
 }
 
-/// Clients such as Kubernetes compact by themselves, so the flag alone proves nothing.
-fn compaction(facts: &Facts) -> Option<Finding> {
-    let details = &facts.details;
+/// This member's report, if nothing compacts. Clients such as Kubernetes compact by themselves, so
+/// the flag alone proves nothing.
+fn report_if_uncompacted(facts: &Facts) -> Option<&MemberReport> {
     let report = facts.report(facts.own)?;
     let is_off = |it: &MemberReport| {
         it.health
@@ -352,23 +355,43 @@ fn compaction(facts: &Facts) -> Option<Finding> {
             .is_some_and(|it| it == "0")
     };
     let is_automatic = facts.is_migrating || !facts.reports().all(|(_, it)| is_off(it));
-    // A few old versions can be most of the bytes.
-    let is_much = has_many_old_versions(facts)
-        || details.old_versions > 0
-            && quota_percent(report) >= Some(UNCOMPACTED_PERCENT)
-            && is_history_large(facts) != Some(false);
     let idle_seconds =
         seconds_since(report, report.health.as_ref()?.compacted_at).min(uptime_seconds(report));
-    let is_recent = details.compacted > Revision(0) && idle_seconds < DAY_SECONDS;
-    if is_automatic || is_recent || !is_much {
+    let is_recent = facts.details.compacted > Revision(0) && idle_seconds < DAY_SECONDS;
+    (!is_automatic && !is_recent).then_some(report)
+}
+
+/// When the quota will be full, unless that is over a year away.
+fn forecast(report: &MemberReport) -> Option<String> {
+    let free_bytes = u64::try_from(report.quota_bytes).ok()?.checked_sub(report.bytes_in_use)?;
+    let seconds = free_bytes as f64 / report.health.as_ref()?.growth_bytes_per_second;
+    let time = Duration::try_from_secs_f64(seconds).ok().filter(|it| *it < FORECAST_MAX)?;
+    Some(format!("at its average growth, the quota is full in {}", in_words(time)))
+}
+
+/// Warns long before the history is large enough for a finding.
+pub(super) fn growth_note(facts: &Facts) -> Option<String> {
+    let forecast = forecast(report_if_uncompacted(facts)?)?;
+    let is_noted =
+        facts.details.old_versions >= NOTED_OLD_VERSIONS_MIN && compaction(facts).is_none();
+    is_noted
+        .then(|| format!("Nothing compacts the history, and {forecast}. {COMPACT_AUTOMATICALLY}"))
+}
+
+fn compaction(facts: &Facts) -> Option<Finding> {
+    let report = report_if_uncompacted(facts)?;
+    // A few old versions can be most of the bytes.
+    let is_much = has_many_old_versions(facts)
+        || facts.details.old_versions > 0
+            && quota_percent(report) >= Some(UNCOMPACTED_PERCENT)
+            && is_history_large(facts) != Some(false);
+    if !is_much {
         return None;
     }
     let finding = Check::Compaction
         .finds("Nothing compacts the history, so the data keeps growing")
         .because(["no member compacts automatically, and no client has compacted in the last day"])
-        .advise(
-            "Unless a client such as Kubernetes will compact, set --auto-compaction-retention=1h \
-             on all members",
-        );
+        .because(forecast(report))
+        .advise(COMPACT_AUTOMATICALLY);
     Some(if quota(facts).is_some() { finding } else { advise_compaction(facts, finding) })
 }

@@ -81,6 +81,20 @@ fn compactions_by_a_client_count_for_a_day() {
 }
 
 #[test]
+fn growth_without_compactions_is_noted_with_the_time_that_is_left() {
+    let mut facts = healthy();
+    let notes = |facts: &Facts| super::setup::notes(facts).join("");
+    facts.details.old_versions = 5000;
+    (report(&mut facts, 0).quota_bytes, report(&mut facts, 0).bytes_in_use) = (10_000, 1000);
+    assert_eq!(notes(&facts), "");
+    health(&mut facts, 0).growth_bytes_per_second = 0.5;
+    assert!(notes(&facts).contains("the quota is full in 5 hours"), "{}", notes(&facts));
+    assert_eq!(checks(&facts), "");
+    health(&mut facts, 1).settings.insert("auto-compaction-retention".into(), "1h".into());
+    assert_eq!(notes(&facts), "");
+}
+
+#[test]
 fn lag_is_found_at_any_member() {
     for nth in 0..3 {
         let mut facts = healthy();

@@ -42,10 +42,18 @@ pub async fn run(shared: Arc<MemberShared>, transport: Rc<PeerTransport>) {
         for line in shared.metrics.operations.take_log_lines(Instant::now()) {
             tracing::info!("{line}");
         }
+        observe_growth(&shared);
         // Each read of the reports sets this flag.
         if shared.console.member_reports.is_wanted.swap(false, Relaxed) {
             refresh(&shared, &transport).await;
         }
+    }
+}
+
+fn observe_growth(shared: &MemberShared) {
+    let published = shared.publication.load();
+    if !published.serving.is_starting() {
+        shared.console.growth.lock().observe(Instant::now(), published.sizes.bytes_in_use);
     }
 }
 
@@ -183,6 +191,7 @@ fn health_report(shared: &MemberShared) -> HealthReport {
     let MemberShared { metrics, startup, .. } = shared;
     let certificates =
         tls::expiries().into_iter().map(|it| (it.path.display().to_string(), it.time.0));
+    let growth = *shared.console.growth.lock();
     HealthReport {
         starting: published.serving.is_starting().then(|| published.serving.to_string()),
         links: metrics.peers.load().iter().map(link_report).collect(),
@@ -202,6 +211,8 @@ fn health_report(shared: &MemberShared) -> HealthReport {
         archive_needs_name: metrics.archive.needs_name.load(Relaxed),
         missing_snapshot_bytes: published.missing_snapshot_bytes,
         lacks_inodes: published.lacks_inodes,
+        growth_bytes_per_second: growth
+            .bytes_per_second(Instant::now(), published.sizes.bytes_in_use),
         symptoms: metrics.symptoms(),
         connections: Some(ConnectionsReport {
             clients: metrics.client_connections(),

@@ -39,6 +39,7 @@ fn prefixes_include_their_keys_with_all_versions() {
     assert_eq!(counts(&all.prefixes), [("/big/", 1, 0), ("/a/", 3, 10)]);
     assert_eq!(all.omitted_prefixes, 1);
     assert_eq!(counts(&all.largest_keys), [("/big/1", 1, 0), ("/a/hot", 1, 8)]);
+    assert_eq!(counts(&measure(&view, "/a/gone/", 0, 1).largest_keys), []);
     assert_eq!(counts(&all.most_rewritten_keys), [("/a/hot", 1, 8), ("/a/gone/1", 0, 2)]);
     let total = all.total.unwrap();
     let tables_bytes = view.snapshot().bytes_in_use() - total.live_bytes - total.history_bytes;
