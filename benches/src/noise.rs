@@ -1,8 +1,6 @@
 //! How much the machine itself varies, measured while no server runs.
 
 use std::hint::black_box;
-use std::os::unix::fs::FileExt;
-use std::path::Path;
 use std::time::{Duration, Instant};
 use std::{io, thread};
 
@@ -10,37 +8,15 @@ const PROBE_TIME: Duration = Duration::from_millis(400);
 /// Larger than a core's own caches, which neighbors on the host do not disturb.
 const TABLE_WORDS: usize = 1 << 20;
 
-#[derive(Clone, Copy, Debug)]
-pub struct Probe {
-    /// Steps of a fixed computation on all cores.
-    pub speed: f64,
-    /// The slowest of the small durable writes meanwhile. Some virtual disks stall only while the
-    /// cores are busy.
-    pub disk_stall: Duration,
-}
-
-impl Probe {
-    /// `root` is a directory on the disk to probe.
-    pub fn take(root: &Path) -> io::Result<Probe> {
-        let file = tempfile::tempfile_in(root)?;
-        let write = || file.write_all_at(&[1; 4096], 0).and_then(|()| file.sync_data());
-        write()?;
-        let cores = thread::available_parallelism()?.get();
-        let end = Instant::now() + PROBE_TIME;
-        thread::scope(|scope| {
-            let workers: Vec<_> = (0..cores).map(|_| scope.spawn(|| compute_until(end))).collect();
-            let mut disk_stall = Duration::ZERO;
-            while Instant::now() < end {
-                thread::sleep(Duration::from_millis(1));
-                let begin = Instant::now();
-                write()?;
-                disk_stall = disk_stall.max(begin.elapsed());
-            }
-            let steps =
-                workers.into_iter().map(|it| it.join().expect("invariant: it only computes"));
-            Ok(Probe { speed: steps.sum::<u64>() as f64, disk_stall })
-        })
-    }
+/// Steps of a fixed computation on all cores.
+pub fn speed() -> io::Result<f64> {
+    let cores = thread::available_parallelism()?.get();
+    let end = Instant::now() + PROBE_TIME;
+    thread::scope(|scope| {
+        let workers: Vec<_> = (0..cores).map(|_| scope.spawn(|| compute_until(end))).collect();
+        let steps = workers.into_iter().map(|it| it.join().expect("invariant: it only computes"));
+        Ok(steps.sum::<u64>() as f64)
+    })
 }
 
 fn compute_until(end: Instant) -> u64 {

@@ -1,45 +1,39 @@
 //! Rounds that alternate the order of the programs, and the rule for when noise dominates a figure.
 
 use std::io;
-use std::path::Path;
 
-use urd_tools::statistics::{Sample, median};
+use urd_tools::statistics::Sample;
 
-use crate::noise::Probe;
+use crate::noise;
 use crate::table::rounded;
 
 /// A figure is noisy if its rounds, or the machine's speed, differ by more than this factor.
 const SPREAD_MAX: f64 = 1.5;
 /// Added if any figure is noisy.
 const EXTRA_ROUNDS: u32 = 2;
-pub const OMITTED: &str = "too noisy";
 
 #[derive(Clone, Copy)]
-pub struct Repetition<'a> {
+pub struct Repetition {
     pub rounds: u32,
-    /// The directory for data.
-    pub root: &'a Path,
 }
 
 /// All rounds of some rows of a table.
 pub struct Measured {
     /// By program, round and row. A figure is NaN if its round has none.
     figures: Vec<Vec<Vec<f64>>>,
-    /// One before the first measurement, and one after each.
-    probes: Vec<Probe>,
+    /// The machine's speed before the first measurement, and after each.
+    speeds: Vec<f64>,
 }
 
-impl Repetition<'_> {
+impl Repetition {
     /// `measure` returns a figure for each row.
     pub fn run<P>(
         self,
         programs: &[P],
         mut measure: impl FnMut(&P) -> io::Result<Vec<f64>>,
     ) -> io::Result<Measured> {
-        let mut measured = Measured {
-            figures: vec![Vec::new(); programs.len()],
-            probes: vec![Probe::take(self.root)?],
-        };
+        let mut measured =
+            Measured { figures: vec![Vec::new(); programs.len()], speeds: vec![noise::speed()?] };
         let mut order: Vec<usize> = (0..programs.len()).collect();
         for round in 0..self.rounds + EXTRA_ROUNDS {
             // A single round is a first impression, and has no spread to judge.
@@ -48,7 +42,7 @@ impl Repetition<'_> {
             }
             for &nth in &order {
                 measured.figures[nth].push(measure(&programs[nth])?);
-                measured.probes.push(Probe::take(self.root)?);
+                measured.speeds.push(noise::speed()?);
             }
             order.reverse();
         }
@@ -73,8 +67,8 @@ impl Measured {
 
     fn is_noisy(&self, row: usize) -> bool {
         let samples = (0..self.figures.len()).filter_map(|program| self.sample(program, row));
-        let spreads = samples.map(|sample| spread(sample.values));
-        self.figures[0].len() > 1 && spreads.chain([self.speed_spread()]).any(|it| it > SPREAD_MAX)
+        let mut series = samples.map(|sample| sample.values).chain([self.speeds.clone()]);
+        self.figures[0].len() > 1 && series.any(|values| spread(values) > SPREAD_MAX)
     }
 
     /// Noise must not hide a difference that all rounds agree on.
@@ -88,19 +82,11 @@ impl Measured {
         self.sample(0, row).zip(self.sample(self.figures.len() - 1, row))
     }
 
-    fn speed_spread(&self) -> f64 {
-        spread(self.probes.iter().map(|probe| probe.speed).collect())
-    }
-
-    /// For each program, the median with the least and the greatest figure.
+    /// Each program's median. The cells are empty if noise dominates the row.
     pub fn cells(&self, row: usize) -> Vec<String> {
-        let cell = |program| match self.sample(program, row) {
-            None => String::new(),
-            Some(_) if self.is_omitted(row) => OMITTED.into(),
-            Some(Sample { median, values, .. }) if values.len() == 1 => rounded(median),
-            Some(Sample { median, min, max, .. }) => {
-                format!("{} ({} - {})", rounded(median), rounded(min), rounded(max))
-            }
+        let cell = |program| {
+            let sample = self.sample(program, row).filter(|_| !self.is_omitted(row));
+            sample.map(|it| rounded(it.median)).unwrap_or_default()
         };
         (0..self.figures.len()).map(cell).collect()
     }
@@ -111,18 +97,6 @@ impl Measured {
             Some((first, last)) if !self.is_omitted(row) => rounded(last.median / first.median),
             _ => String::new(),
         }
-    }
-
-    /// How much the machine's speed varied.
-    pub fn noise_cell(&self) -> String {
-        format!("{:.0}%", 100.0 * (self.speed_spread() - 1.0))
-    }
-
-    /// The same, and how long its disk stalls by itself.
-    pub fn noise_cell_with_disk(&self) -> String {
-        let stalls: Vec<_> =
-            self.probes.iter().map(|it| it.disk_stall.as_secs_f64() * 1e3).collect();
-        format!("{}, {} ms", self.noise_cell(), rounded(median(&stalls).unwrap_or_default()))
     }
 }
 
@@ -137,18 +111,13 @@ fn spread(mut values: Vec<f64>) -> f64 {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
 
     fn measured(etcd: &[f64], speeds: &[f64]) -> Measured {
         let rounds = |values: &[f64]| values.iter().map(|value| vec![*value]).collect();
         Measured {
             figures: vec![rounds(etcd), rounds(&vec![200.0; etcd.len()])],
-            probes: speeds
-                .iter()
-                .map(|&speed| Probe { speed, disk_stall: Duration::ZERO })
-                .collect(),
+            speeds: speeds.to_vec(),
         }
     }
 
@@ -156,8 +125,8 @@ mod tests {
     fn one_slow_round_is_repeated_and_then_outvoted() {
         assert!(measured(&[100.0, 30.0, 110.0], &[1.0]).has_noisy_row());
         let repeated = measured(&[100.0, 30.0, 110.0, 100.0, 105.0], &[1.0, 1.1]);
-        assert_eq!(repeated.cells(0), ["100 (30.0 - 110)", "200 (200 - 200)"]);
-        assert_eq!([repeated.ratio_cell(0), repeated.noise_cell()], ["2.00", "10%"]);
+        assert_eq!(repeated.cells(0), ["100", "200"]);
+        assert_eq!(repeated.ratio_cell(0), "2.00");
     }
 
     #[test]
@@ -166,7 +135,7 @@ mod tests {
         for noisy in [measured(&[300.0, 30.0, 110.0, 30.0, 105.0], &[1.0]), machine] {
             assert_eq!(
                 (noisy.cells(0), noisy.ratio_cell(0)),
-                (vec![OMITTED.into(); 2], String::new())
+                (vec![String::new(); 2], String::new())
             );
         }
         assert_eq!(measured(&[10.0, 3.0, 11.0, 3.0, 10.0], &[1.0]).ratio_cell(0), "20.0");
@@ -174,9 +143,8 @@ mod tests {
 
     #[test]
     fn the_programs_take_turns_at_being_first() {
-        let root = tempfile::tempdir().unwrap();
         let mut order = String::new();
-        let repetition = Repetition { rounds: 2, root: root.path() };
+        let repetition = Repetition { rounds: 2 };
         let noisy = |program: &char| {
             order.push(*program);
             Ok(vec![10_f64.powi(order.len() as i32)])

@@ -19,6 +19,15 @@ impl Table {
         Table { text_columns, ..self }
     }
 
+    /// Leaves the row out, and says so, if it has no figure.
+    pub fn row_of_figures(&mut self, labels: &[&str], figures: Vec<String>) {
+        if figures.iter().all(String::is_empty) {
+            eprintln!("{}: no figure, or too much noise", labels.join(", "));
+        } else {
+            self.row(labels.iter().map(|it| (*it).to_owned()).chain(figures).collect::<Vec<_>>());
+        }
+    }
+
     pub fn row(&mut self, cells: impl Into<Vec<String>>) {
         let cells = cells.into();
         assert_eq!(cells.len(), self.rows[0].len(), "a row as wide as the heading");

@@ -193,10 +193,10 @@ fn compare(cli: &Cli) -> io::Result<()> {
         }
     }
     let Some(subjects) = subjects else { return Ok(()) };
-    let repetition = Repetition { rounds: cli.rounds, root: &root };
+    let repetition = Repetition { rounds: cli.rounds };
     let divisor = if cli.flags.quick { 100 } else { 1 };
-    let costs =
-        Operations { subjects, benchmark: &generator.0, repetition, divisor }.measure(api, part)?;
+    let costs = Operations { subjects, benchmark: &generator.0, root: &root, repetition, divisor }
+        .measure(api, part)?;
     match cli.output {
         Output::Json => println!("{}", serde_json::to_string_pretty(&costs.rows())?),
         Output::Markdown => {

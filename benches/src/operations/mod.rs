@@ -21,7 +21,6 @@ use crate::repetition::{Measured, Repetition};
 use crate::table::Table;
 
 const SCALES: [u64; 2] = [1, 10];
-pub const RATIO_HEADINGS: [&str; 2] = ["Urd / etcd", "Urd / etcd, 10 times"];
 
 /// Each has its own table, because etcd has had no v2 API since 3.6.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,7 +48,9 @@ pub struct Operations<'a> {
     pub subjects: [Subject; 2],
     /// The load generator.
     pub benchmark: &'a Path,
-    pub repetition: Repetition<'a>,
+    /// The directory for data.
+    pub root: &'a Path,
+    pub repetition: Repetition,
     /// Divides all sizes, for a first impression.
     pub divisor: u64,
 }
@@ -88,8 +89,7 @@ impl Operations<'_> {
     fn measure_group(&self, group: &Group, scale: u64) -> io::Result<Measured> {
         self.repetition.run(&self.subjects, |subject| {
             let name = format!("{}, {scale} times, {}", group.rows[0], subject.program.name);
-            let session =
-                Session::start(subject, self.benchmark, self.repetition.root, scale, self.divisor);
+            let session = Session::start(subject, self.benchmark, self.root, scale, self.divisor);
             let figures = session.and_then(|mut session| (group.measure)(&mut session));
             let figures = figures.map_err(|error| io::Error::other(format!("{name}: {error}")))?;
             assert_eq!(figures.len(), group.rows.len(), "a figure for each row");
@@ -101,21 +101,14 @@ impl Operations<'_> {
 
 impl Costs {
     pub fn table(&self) -> Table {
-        let [etcd, urd] = self.programs.clone();
-        let [ratio, large_ratio] = RATIO_HEADINGS.map(String::from);
-        let large = [format!("{etcd}, 10 times"), format!("{urd}, 10 times"), large_ratio];
-        let mut table = Table::new(
-            ["operation".into(), etcd, urd, ratio].into_iter().chain(large).chain(["noise".into()]),
-        );
+        let [etcd, urd] = &self.programs;
+        let columns = [etcd, urd, "Urd / etcd"];
+        let headings = ["", ", 10 times"].map(|size| columns.map(|it| format!("{it}{size}")));
+        let mut table = Table::new([vec!["operation".into()], headings.concat()].concat());
         for (group, by_scale) in &self.groups {
             for (row, name) in group.rows.iter().enumerate() {
-                let mut cells = vec![(*name).to_owned()];
-                for measured in by_scale {
-                    cells.extend(measured.cells(row));
-                    cells.push(measured.ratio_cell(row));
-                }
-                cells.push(by_scale.each_ref().map(Measured::noise_cell).join(", "));
-                table.row(cells);
+                let cells = |it: &Measured| it.cells(row).into_iter().chain([it.ratio_cell(row)]);
+                table.row_of_figures(&[name], by_scale.iter().flat_map(cells).collect());
             }
         }
         table

@@ -2,84 +2,60 @@
 
 use std::io;
 
-use urd_benches::operations::RATIO_HEADINGS;
 use urd_benches::page;
-use urd_benches::table::Table;
+use urd_benches::table::{Table, rounded};
 
-use crate::requests::RATE_NAME;
+/// A label with its unit, then a table of the manual, its row, and the suffix of its columns.
+const HEADLINES: [[&str; 5]; 4] = [
+    [
+        "Small puts per second, one member",
+        "",
+        "one-member",
+        "put, 100 connections, 1000 clients",
+        "",
+    ],
+    [
+        "Kubernetes requests per second, three members",
+        "",
+        "three-members",
+        "Kubernetes, objects of 2 KB, 100 clients",
+        "",
+    ],
+    [
+        "Pause in writes after the leader is killed",
+        " ms",
+        "faults",
+        "the leader is killed",
+        ": puts",
+    ],
+    [
+        "CPU time to restore a snapshot of 200 MB",
+        " ms",
+        "operations",
+        "`snapshot restore` of **5,000** documents and the first start, ms",
+        ", 10 times",
+    ],
+];
 
 /// `etcd` is the heading of etcd's columns in `page`.
 pub fn table(etcd: &str, page: &str) -> io::Result<String> {
-    let named = |name: &str| {
-        page::table(page, name).ok_or_else(|| io::Error::other(format!("there is no table {name}")))
-    };
-    let row = |label: String, table: &str, row: &str, columns: [&str; 2]| {
-        let median = |column| {
-            let cell = page::cell(table, row, column)
-                .ok_or_else(|| io::Error::other(format!("there is no {column} for {row}")))?;
-            io::Result::Ok(cell.split(" (").next().unwrap_or_default().to_owned())
+    let mut table = Table::new(["", etcd, "Urd", "Better"]);
+    for [label, unit, name, row, suffix] in HEADLINES {
+        let source = page::table(page, name).unwrap_or_default();
+        let figure = |program: &str| {
+            let text =
+                page::cell(&source, row, &format!("{program}{suffix}"))?.split(' ').next()?;
+            text.replace(',', "").parse::<f64>().ok()
         };
-        io::Result::Ok([label, median(columns[0])?, median(columns[1])?])
-    };
-    let loads = [named("one-member")?, named("three-members")?, named("tls")?];
-    let mut table = Table::new(["", etcd, "Urd"]);
-    let label =
-        "at best: small puts per second, from 1000 clients on 100 connections to one member";
-    table.row(row(label.into(), &loads[0], "put, 100 connections, 1000 clients", [etcd, "Urd"])?);
-    let label = "as usual: Kubernetes' calls per second, with objects of 2 KB, from 100 clients to three members";
-    table.row(row(
-        label.into(),
-        &loads[1],
-        "Kubernetes, objects of 2 KB, 100 clients",
-        [etcd, "Urd"],
-    )?);
-
-    let rates = loads.iter().zip(["one member", "three members", "with TLS"]).flat_map(
-        |(load, setting)| {
-            ratios(load, "Urd / etcd", |row| row.contains(RATE_NAME))
-                .map(move |(name, ratio)| (ratio, name, load, setting))
-        },
-    );
-    if let Some((_, name, load, setting)) = rates.min_by(|one, other| one.0.total_cmp(&other.0)) {
-        table.row(row(
-            format!("smallest lead: {name}, {setting}, per second"),
-            load,
-            name,
-            [etcd, "Urd"],
-        )?);
+        let missing = || io::Error::other(format!("the table {name} has no figures for {row}"));
+        let (theirs, ours) = figure(etcd).zip(figure("Urd")).ok_or_else(missing)?;
+        // Only rates have no unit, and more of them is better.
+        let better = if (ours > theirs) == unit.is_empty() { "Urd" } else { "etcd" };
+        let factor = ours.max(theirs) / ours.min(theirs);
+        let cell = |value: f64| format!("{}{unit}", rounded(value).trim_end_matches(".0"));
+        table.row([label.into(), cell(theirs), cell(ours), format!("{better}, {factor:.0} times")]);
     }
-    let operations = named("operations")?;
-    let costs = RATIO_HEADINGS.into_iter().zip(["", ", 10 times"]).flat_map(|(heading, size)| {
-        ratios(&operations, heading, |row| !row.contains("MB written"))
-            .map(move |(name, ratio)| (ratio, name, size))
-    });
-    if let Some((_, name, size)) = costs.max_by(|one, other| one.0.total_cmp(&other.0)) {
-        let larger = if size.is_empty() { "" } else { ", at ten times that size" };
-        let label = format!("at worst: CPU time of {}{larger}", name.replace("**", ""));
-        let columns = [&format!("{etcd}{size}")[..], &format!("Urd{size}")];
-        table.row(row(label, &operations, name, columns)?);
-    }
-
-    let label = "after a crash: writes stop when the leader of three members is killed, ms";
-    table.row(row(
-        label.into(),
-        &named("faults")?,
-        "the leader is killed",
-        [&format!("{etcd}: puts"), "Urd: puts"],
-    )?);
     Ok(table.to_string())
-}
-
-/// The name of each chosen row of `table` that has a figure in `column`, and that figure.
-fn ratios<'a>(
-    table: &'a str,
-    column: &'a str,
-    is_chosen: fn(&str) -> bool,
-) -> impl Iterator<Item = (&'a str, f64)> {
-    table.lines().filter(move |row| is_chosen(row)).filter_map(move |row| {
-        let name = page::cells(row).next()?;
-        Some((name, page::cell(table, name, column)?.replace(',', "").parse().ok()?))
-    })
 }
 
 #[cfg(test)]
@@ -93,6 +69,5 @@ mod tests {
         let printed = page::table(&read("README.md"), "headlines").unwrap();
         let etcd = page::cells(&printed).nth(1).unwrap();
         assert_eq!(table(etcd, &read(crate::PAGE)).unwrap(), printed);
-        assert!(printed.contains("smallest lead") && printed.contains("at worst"), "{printed}");
     }
 }

@@ -22,7 +22,13 @@ const STEADY_PUTS: &str =
 pub fn costs(setup: &FiguresSetup) -> io::Result<String> {
     let subjects = [Subject::etcd(setup.etcd.clone())?, Subject::urd(setup.urd.clone())?];
     let benchmark = &setup.program("benchmark");
-    let operations = Operations { subjects, benchmark, repetition: setup.repetition(), divisor: 1 };
+    let operations = Operations {
+        subjects,
+        benchmark,
+        root: &setup.root,
+        repetition: setup.repetition(),
+        divisor: 1,
+    };
     Ok(operations.measure(Api::V3, "")?.table().to_string())
 }
 

@@ -3,14 +3,13 @@
 use std::io;
 use std::process::{Command, Stdio};
 
-use urd_benches::cluster::{Program, Security};
+use urd_benches::cluster::Security;
+use urd_benches::loads;
 use urd_benches::table::{Table, rounded};
 use urd_benches::trial::{LoadGenerator, Trial, server_flags};
-use urd_benches::workload::{Extent, Operation, VALUE_BYTES, Workload};
-use urd_benches::{floor, loads};
+use urd_benches::workload::{Extent, Operation, Workload};
 use urd_tools::curve::{self, Curve, Point};
 use urd_tools::report::BenchmarkReport;
-use urd_tools::statistics::median;
 
 use crate::setup::FiguresSetup;
 
@@ -18,31 +17,28 @@ const RATES: [u64; 10] = [500, 1000, 2000, 5000, 10_000, 20_000, 50_000, 100_000
 
 type Metric = (&'static str, fn(&Trial) -> f64);
 
-pub const RATE_NAME: &str = "requests per second";
-
-const RATE: Metric = (RATE_NAME, |it| it.requests_per_second);
+const RATE: Metric = ("requests per second", |it| it.requests_per_second);
 const P50: Metric = ("p50, ms", |it| it.p50_us / 1e3);
 const P99: Metric = ("p99, ms", |it| it.p99_us / 1e3);
-const P99_9: Metric = ("p99.9, ms", |it| it.p99_9_us / 1e3);
-const CPU: Metric = ("CPU for a request, us", |it| it.server_cpu_us_per_request);
 const SHARE: Metric = ("% of a core", |it| it.server_cpu_percent);
-const WRITTEN: Metric = ("written for a request, KB", |it| it.written_bytes_per_request / 1e3);
 
 pub fn one_member(setup: &FiguresSetup) -> io::Result<String> {
     let mut workloads = loads::SINGLE.to_vec();
-    workloads.retain(|it| it.operation != Operation::SerializableRange);
-    table(setup, &with_epoll(setup), &workloads, 1, Security::Plain)
+    workloads.retain(|it| {
+        ![Operation::SerializableRange, Operation::PutAtHalfRate].contains(&it.operation)
+    });
+    table(setup, &workloads, 1, Security::Plain)
 }
 
 pub fn three_members(setup: &FiguresSetup) -> io::Result<String> {
-    table(setup, &with_epoll(setup), loads::CLUSTER, 3, Security::Plain)
+    table(setup, loads::CLUSTER, 3, Security::Plain)
 }
 
 pub fn tls(setup: &FiguresSetup) -> io::Result<String> {
     let mut workloads = loads::SINGLE.to_vec();
     workloads.retain(|it| it.operation == Operation::Put && it.conns == 100);
     workloads.extend(loads::CONNECTING);
-    table(setup, &setup.both(), &workloads, 1, Security::Tls)
+    table(setup, &workloads, 1, Security::Tls)
 }
 
 pub fn gateway(setup: &FiguresSetup) -> io::Result<String> {
@@ -113,13 +109,9 @@ pub fn curve(setup: &FiguresSetup) -> io::Result<(String, String)> {
             .take(RATES.len() * FIGURES_PER_RATE)
             .collect())
     })?;
-    let mut table =
-        Table::new(["puts per second: p99, ms", &programs[0].name, &programs[1].name, "noise"]);
+    let mut table = Table::new(["puts per second: p99, ms", &programs[0].name, &programs[1].name]);
     for (nth, rate) in RATES.into_iter().enumerate() {
-        let cells = measured.cells(nth * FIGURES_PER_RATE + 2);
-        if cells.iter().any(|cell| !cell.is_empty()) {
-            table.row([vec![rounded(rate as f64)], cells, vec![measured.noise_cell()]].concat());
-        }
+        table.row_of_figures(&[&rounded(rate as f64)], measured.cells(nth * FIGURES_PER_RATE + 2));
     }
     let curve = |program: usize| {
         let point = |nth: usize| {
@@ -138,82 +130,38 @@ pub fn curve(setup: &FiguresSetup) -> io::Result<(String, String)> {
     Ok((table.to_string(), curve::svg(&[curve(1), curve(0)])))
 }
 
-fn with_epoll(setup: &FiguresSetup) -> [Program; 3] {
-    [setup.etcd.clone(), setup.urd_with("Urd on epoll", "--io=epoll"), setup.urd.clone()]
-}
-
-/// The rows that the table has for `workload`.
-fn metrics(workload: &Workload) -> &'static [Metric] {
+fn main_metric(workload: &Workload) -> Metric {
     match workload.operation {
-        Operation::Idle => &[SHARE],
-        Operation::PutAtHalfRate => &[P50, P99_9, CPU],
-        _ if workload.rate > 0 => &[SHARE, P99],
-        _ if workload.is_lone() => &[P50, CPU],
-        Operation::Put if workload.value_bytes > VALUE_BYTES => &[RATE, CPU, WRITTEN],
-        _ => &[RATE, P99, CPU],
+        Operation::Idle => SHARE,
+        _ if workload.rate > 0 => P99,
+        _ if workload.is_lone() => P50,
+        _ => RATE,
     }
 }
 
-/// `programs` begin with etcd, and end with Urd.
 fn table(
     setup: &FiguresSetup,
-    programs: &[Program],
     workloads: &[Workload],
     members: usize,
     security: Security,
 ) -> io::Result<String> {
-    let generator = &LoadGenerator(setup.program("benchmark"));
-    let has_floor = workloads.iter().any(Workload::has_floor);
-    let mut heading = vec!["load", ""];
-    heading.extend(programs.iter().map(|program| program.name.as_str()));
-    heading.push("Urd / etcd");
-    if has_floor {
-        heading.push("bare");
-    }
-    heading.push("noise");
+    let (generator, programs) = (LoadGenerator(setup.program("benchmark")), setup.both());
+    let heading = ["load", "", &setup.etcd.name, &setup.urd.name, "Urd / etcd", "CPU, Urd / etcd"];
     let mut table = Table::new(heading).with_text_columns(2);
     for workload in workloads {
         let workload = &Workload { extent: Extent::Lasting(setup.load_time), ..*workload };
-        let on_disk = metrics(workload);
-        let tails: Vec<Metric> = on_disk.iter().copied().filter(is_tail).collect();
-        let measured = setup.repetition().run(programs, |program| {
-            let mut figures = Vec::new();
-            for (root, metrics) in [(&setup.root, on_disk), (&setup.memory_root, &tails)] {
-                if !metrics.is_empty() {
-                    let trial = generator.trial(program, workload, root, members, security)?;
-                    figures.extend(metrics.iter().map(|(_, figure)| figure(&trial)));
-                }
-            }
-            eprintln!("{}, {}: {figures:.2?}", workload.name, program.name);
-            Ok(figures)
-        })?;
-        let bare_rounds = if workload.has_floor() { setup.rounds } else { 0 };
-        let bare = (0..bare_rounds).map(|_| floor::measure(&setup.root, members, workload));
-        let bare = bare.collect::<io::Result<Vec<Trial>>>()?;
-        let mut load = workload.name;
-        for (nth, metric @ (name, figure)) in on_disk.iter().chain(&tails).enumerate() {
-            let is_in_memory = nth >= on_disk.len();
-            let (name, noise) = match (is_tail(metric), is_in_memory) {
-                (false, _) => ((*name).to_owned(), measured.noise_cell()),
-                (true, false) => (format!("{name}, on disk"), measured.noise_cell_with_disk()),
-                (true, true) => (format!("{name}, in memory"), measured.noise_cell()),
+        let (name, figure) = main_metric(workload);
+        let measured = setup.repetition().run(&programs, |program| {
+            let trial = generator.trial(program, workload, &setup.root, members, security)?;
+            let cpu = match workload.operation {
+                Operation::Idle => trial.server_cpu_percent,
+                _ => trial.server_cpu_us_per_request,
             };
-            let mut row = vec![std::mem::take(&mut load).to_owned(), name];
-            row.extend(measured.cells(nth));
-            row.push(measured.ratio_cell(nth));
-            if has_floor {
-                let bare = median(&bare.iter().map(figure).collect::<Vec<_>>());
-                row.push(
-                    bare.filter(|it| *it > 0.0 && !is_in_memory).map(rounded).unwrap_or_default(),
-                );
-            }
-            row.push(noise);
-            table.row(row);
-        }
+            eprintln!("{}, {}: {:.2}, CPU {cpu:.2}", workload.name, program.name, figure(&trial));
+            Ok(vec![figure(&trial), cpu])
+        })?;
+        let ratios = [0, 1].map(|row| measured.ratio_cell(row));
+        table.row_of_figures(&[workload.name, name], [measured.cells(0), ratios.into()].concat());
     }
     Ok(table.to_string())
-}
-
-fn is_tail((name, _): &Metric) -> bool {
-    [P99.0, P99_9.0].contains(name)
 }

@@ -61,8 +61,8 @@ impl FiguresSetup {
         Ok(cluster)
     }
 
-    pub fn repetition(&self) -> Repetition<'_> {
-        Repetition { rounds: self.rounds, root: &self.root }
+    pub fn repetition(&self) -> Repetition {
+        Repetition { rounds: self.rounds }
     }
 
     /// A table with a column for each program. `measure` returns a figure for each of `labels`.
@@ -75,10 +75,9 @@ impl FiguresSetup {
         let measured =
             self.repetition().run(programs, |program| measure(program).map(Vec::from))?;
         let names = programs.iter().map(|program| program.name.as_str());
-        let mut table = Table::new([""].into_iter().chain(names).chain(["noise"]));
+        let mut table = Table::new([""].into_iter().chain(names));
         for (row, label) in labels.into_iter().enumerate() {
-            let cells = [label.into()].into_iter().chain(measured.cells(row));
-            table.row(cells.chain([measured.noise_cell_with_disk()]).collect::<Vec<_>>());
+            table.row_of_figures(&[label], measured.cells(row));
         }
         Ok(table.to_string())
     }
