@@ -72,6 +72,10 @@ use self::rounds::Rounds;
 use self::sweep::Sweep;
 use self::verdict::Failures;
 
+/// It keeps the states of all clients together, and cache misses on those are much of a request's cost.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 /// A command line that has passed all checks that need no server.
 struct Plan {
     cli: Cli,

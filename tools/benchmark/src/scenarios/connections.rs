@@ -42,13 +42,16 @@ impl Connections {
         })
     }
 
+    /// Otherwise each client keeps its first connection, which spares it a few cache misses.
+    #[inline]
+    pub(crate) fn do_clients_move(&self) -> bool {
+        self.group_size > 1 || !self.replaced.borrow().is_empty()
+    }
+
     /// The slot of the group's connection whose `turn` it is.
     #[inline]
     pub(crate) fn slot_in(&self, group: usize, turn: u64) -> usize {
-        match self.group_size {
-            1 => group,
-            size => group * size + (turn % size as u64) as usize,
-        }
+        group * self.group_size + (turn % self.group_size as u64) as usize
     }
 
     /// Takes turns over the connections of all groups.
@@ -112,4 +115,34 @@ async fn connect(
     let channel = Rc::new(Channel::with_failover(dial.clone(), failover).await?);
     runtime::spawn_local(failover::leave_silent_members(Rc::downgrade(&channel))).detach();
     Ok((dial, channel))
+}
+
+/// Where client `number`, of group `number % groups`, begins. Consecutive clients get different
+/// endpoints, and no connection gets a second client before all have one.
+pub(crate) fn first_turn(number: usize, groups: usize, endpoints: usize) -> usize {
+    // After this many clients, groups and endpoints would pair up in the same way again.
+    let period =
+        (1..endpoints).find(|nth| nth * groups % endpoints == 0).unwrap_or(endpoints) * groups;
+    number + number / period
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    #[test]
+    fn clients_spread_evenly_over_endpoints_and_connections() {
+        for (groups, endpoints) in (1..=12).flat_map(|it| (1..=6).map(move |other| (it, other))) {
+            let connection = |it| (it % groups, first_turn(it, groups, endpoints) % endpoints);
+            let connections = Vec::from_iter((0..3 * groups * endpoints).map(connection));
+            for some in connections.chunks(groups * endpoints) {
+                assert_eq!(BTreeSet::from_iter(some).len(), some.len());
+            }
+            for some in connections.chunks(endpoints) {
+                assert_eq!(BTreeSet::from_iter(some.iter().map(|it| it.1)).len(), endpoints);
+            }
+        }
+    }
 }

@@ -1,6 +1,6 @@
 //! A scenario's state on one thread: channels, clients, the schedule, and the measurements.
 
-use super::connections::Connections;
+use super::connections::{Connections, first_turn};
 use crate::awaited::{Awaited, AwaitedResponses};
 use crate::failover::{FailoverPlan, MemberChooser};
 use crate::interrupt::{self, INTERRUPTED};
@@ -189,11 +189,12 @@ impl ScenarioThread {
         let connections =
             Connections::open(&plan.dials, own_groups, plan.failover.map(new_chooser)).await?;
         let mut clients = Vec::new();
-        // Clients are dealt round-robin to the run's connections, and groups to threads.
-        let group_of = |number: usize| number / plan.dials.len() % groups;
-        for number in (0..plan.clients).filter(|it| group_of(*it) % thread_count == thread_index) {
-            let group = group_of(number) / thread_count;
-            let turn = schedule.first_number + number as u64;
+        // Clients are dealt round-robin to the run's groups, and groups to threads.
+        for number in
+            (0..plan.clients).filter(|number| number % groups % thread_count == thread_index)
+        {
+            let group = number % groups / thread_count;
+            let turn = schedule.first_number + first_turn(number, groups, plan.dials.len()) as u64;
             let slot = connections.slot_in(group, turn);
             clients.push(LoadClient {
                 index_in_thread: clients.len(),
@@ -505,9 +506,11 @@ impl ScenarioThread {
                         thread.measurements.borrow_mut().client_waits.add(wait);
                     }
                     let _awaited = thread.begin_request(&request);
-                    client.slot = thread.connections.slot_in(client.group, client.turn);
-                    client.turn += 1;
-                    client.channel = thread.connections.channel(client.slot);
+                    if thread.connections.do_clients_move() {
+                        client.slot = thread.connections.slot_in(client.group, client.turn);
+                        client.turn += 1;
+                        client.channel = thread.connections.channel(client.slot);
+                    }
                     state = send(&thread, &client, &resumer, request).await;
                     // A client goes on if only its connection to a former leader is lost.
                     if matches!(state, ClientState::Ended)
