@@ -57,6 +57,7 @@ export function editor(container, kv, done, value = kv.value) {
   const { input, hint } = field(form);
   const outcome = h("div");
   const save = h("button", { class: "primary" }, "Save");
+  const cancel = button("Cancel", () => done(null));
   /** The newest revision of the key that the user has been shown. */
   let seen = kv.modified;
   let lease = kv.lease;
@@ -103,7 +104,7 @@ export function editor(container, kv, done, value = kv.value) {
     if (save.disabled) return;
     const value = form.read(input.value);
     if (value == null) return outcome.replaceChildren(message("warn", form.wrong));
-    save.disabled = input.readOnly = true;
+    save.disabled = cancel.disabled = input.readOnly = true;
     try {
       const result = await change(kv.key, modified, put(kv.key, value, extra));
       if (result.done) return await done(result.revision);
@@ -112,7 +113,7 @@ export function editor(container, kv, done, value = kv.value) {
       if (/lease not found/.test(error.message)) leaseEnded();
       else outcome.replaceChildren(explain(error, () => submit(modified, extra)));
     } finally {
-      save.disabled = input.readOnly = false;
+      save.disabled = cancel.disabled = input.readOnly = false;
     }
   }
 
@@ -127,12 +128,7 @@ export function editor(container, kv, done, value = kv.value) {
       { class: "editor", onsubmit, oninput },
       input,
       hint,
-      h(
-        "div",
-        { class: "actions" },
-        save,
-        button("Cancel", () => done(null)),
-      ),
+      h("div", { class: "actions" }, save, cancel),
       outcome,
     ),
   );

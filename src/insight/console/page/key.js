@@ -19,13 +19,17 @@ async function leaseOf(id, place) {
   place.replaceChildren(", ", link, Number(left) > 0 ? ` ends in ${span(Number(left))}` : " has ended");
 }
 
-/** Shows a key, and calls `onchange` with its `kv`, or `null`, after each change. The returned `close` ends its live updates. */
+const isSame = (a, b) =>
+  a.kv?.modified === b.kv?.modified && a.kv?.value === b.kv?.value && a.before?.modified === b.before?.modified;
+
+/** Shows a key, and calls `onchange` with its `kv`, or `null`, at first and after each change. The returned `close` ends its live updates. */
 export function openKey(container, key, onchange) {
   const ended = new AbortController();
   const title = h("h2", { class: "mono key", tabindex: "-1" }, name(key));
   const facts = h("p", { class: "muted" }, "Reading …");
   const body = h("div", { class: "body" });
   const trouble = h("div");
+  const warning = message("warn", "This key may have changed: the page gets no updates now.");
   container.append(title, facts, trouble, body);
   let watching = new AbortController();
   let editing = null;
@@ -44,14 +48,13 @@ export function openKey(container, key, onchange) {
 
   function showValue(kv) {
     describe(kv);
-    const edit = (value) => (editing = editor(body, kv, closeEditor, value));
-    const older = history(kv, isWritable && edit);
+    const older = history(kv, isWritable && ((value) => edit(kv, value)));
     const ondeleted = (revision) => learn({ kv: null, revision, before: kv });
     body.replaceChildren(
       h(
         "div",
         { class: "actions" },
-        isWritable && button("Edit", () => edit(kv.value)),
+        isWritable && button("Edit", () => edit(kv, kv.value)),
         h("a", { class: "button", href: to("watch", key) }, "Watch"),
         isWritable ? remover(kv, ondeleted) : h("span", { class: "note" }, "Read only"),
       ),
@@ -101,51 +104,56 @@ export function openKey(container, key, onchange) {
 
   /** Takes a state from a response or an event. They can overtake each other, and both report the user's own change. */
   function learn(state) {
-    if (ended.signal.aborted || state.revision < known?.revision) return;
-    // Drawing the same state again would collapse the opened history.
-    if (known && state.kv?.modified === known.kv?.modified) {
-      if (known.kv) known.revision = state.revision;
-      return;
-    }
-    if (known) onchange(state.kv);
+    if (state.revision < known?.revision) return;
+    const former = known;
     known = state;
+    // Drawing the same state again would collapse the opened history.
+    if (former && isSame(state, former)) return;
+    onchange(state.kv);
+    if (ended.signal.aborted) return;
     if (editing) editing.note(state);
     else draw();
   }
 
-  async function closeEditor(savedRevision) {
-    // If this read fails, the watch brings the saved value, or warns that it cannot.
-    if (savedRevision) await get(key).then(learn, () => {});
-    editing = null;
-    draw();
+  function edit(kv, value) {
+    const close = async (savedRevision) => {
+      // If this read fails, the watch brings the saved value, or warns that it cannot.
+      if (savedRevision) await get(key).then(learn, () => {});
+      if (editing !== own) return;
+      editing = null;
+      draw();
+    };
+    const own = (editing = editor(body, kv, close, value));
   }
 
-  /** Follows the key from its present state. */
+  /** Reads the key and follows it. After a break it reads the key again, because the cluster may have other data by then. */
   async function begin() {
     watching.abort();
-    watching = new AbortController();
-    const signal = AbortSignal.any([ended.signal, watching.signal]);
-    const warning = message("warn", "This key may have changed: the page gets no updates now.");
+    const own = (watching = new AbortController());
+    const signal = AbortSignal.any([ended.signal, own.signal]);
+    const retry = () => setTimeout(() => ended.signal.aborted || watching !== own || begin(), RETRY_MILLISECONDS);
+    const onbreak = () => {
+      own.abort();
+      if (trouble.lastChild !== warning) trouble.replaceChildren(warning);
+      retry();
+    };
     try {
       const state = await get(key);
       isWritable = await mayWrite(key);
       if (signal.aborted) return;
-      // If the cluster has other data now, its revisions say nothing about the known state.
-      if (state.revision < known?.revision) known = { kv: { modified: -1 }, revision: 0 };
+      if (state.revision < known?.revision) known.revision = state.revision;
       learn(state);
-      trouble.replaceChildren();
-      const onbreak = (gap) => (gap ? begin() : warning.isConnected || trouble.replaceChildren(warning));
       for await (const events of follow({ key: btoa(key), prev_kv: true }, { revision: state.revision }, signal, onbreak)) {
         trouble.replaceChildren();
         for (const { kv, deleted, before } of events.slice(-1)) {
-          learn({ kv: deleted ? null : kv, revision: kv.modified, before });
+          learn(deleted ? { kv: null, revision: kv.modified, before } : { kv, revision: kv.modified });
         }
       }
     } catch (error) {
       if (signal.aborted) return;
       if (!known) facts.textContent = "";
       trouble.replaceChildren(known ? warning : "", explain(error, begin));
-      if (error.isTransient) setTimeout(() => signal.aborted || begin(), RETRY_MILLISECONDS);
+      if (error.isTransient) retry();
     }
   }
 

@@ -36,9 +36,10 @@ async function* entries(prefix) {
       const request = { ...range(from, end), limit: REQUEST_KEYS, keys_only: true };
       const { header, kvs = [], more } = await call("kv/range", { ...request, ...pinned }).catch((error) => {
         if (!error.isCompacted) throw error;
+        pinned = {};
         return call("kv/range", request);
       });
-      pinned = { revision: header.revision, serializable: true };
+      if (!pinned.revision) pinned = { revision: header.revision, serializable: true };
       for (const kv of kvs.map(readKv)) {
         const folder = folderOf(kv.key, prefix);
         if (folder == null) yield { kv, key: kv.key };

@@ -37,7 +37,7 @@ export function search(prefix, wanted, onshown) {
   const end = h("div", { class: "end" });
   const needle = folded(wanted);
   /** `ranges` has the keys that remain to be searched. */
-  let [ranges, limit, searched, total] = [null, REQUEST_KEYS_MIN, 0, 0];
+  let [ranges, limit, searched, total] = [null, REQUEST_KEYS_MIN, 0, ""];
   let [isStopped, isClosed] = [false, false];
 
   /** Reads the next keys, and lists the matches, charging the budget `step`. Returns whether keys remain to be searched. */
@@ -46,7 +46,7 @@ export function search(prefix, wanted, onshown) {
     const response = await call("kv/range", { ...range(rest.key, rest.end), limit, keys_only: true, serializable: true });
     const keys = (response.kvs ?? []).map(({ key }) => atob(key));
     const bytes = keys.reduce((sum, key) => sum + key.length, 0);
-    total = searched + Number(response.count ?? 0);
+    total = `${ranges.length > 1 ? "at least " : ""}${plural(searched + Number(response.count ?? 0), "key")}`;
     limit = Math.min(REQUEST_KEYS_MAX, 4 * limit, Math.ceil((keys.length * REQUEST_BYTES) / (bytes || 1))) || 1;
     step.bytes -= bytes;
     for (const key of keys) {
@@ -73,8 +73,7 @@ export function search(prefix, wanted, onshown) {
       let hasMore = true;
       while (hasMore && !isStopped && !isClosed && Object.values(step).every((left) => left > 0)) {
         hasMore = await next(step);
-        const all = `${ranges.length > 1 ? "at least " : ""}${plural(total, "key")}`;
-        const scope = hasMore ? `the first ${number(searched)} of ${all}` : plural(searched, "key");
+        const scope = hasMore ? `the first ${number(searched)} of ${total}` : plural(searched, "key");
         say(progress, `${number(items.children.length)} found in ${scope}`);
         onshown();
       }

@@ -122,10 +122,10 @@ export async function refresh() {
   notify();
 }
 
-/** Requests the status again and again, as long as the page is visible. */
+/** Requests the status again and again, while the page is visible or its watches wait for the member. */
 export async function run() {
   for (let round = 0; ; round += 1) {
-    if (!document.hidden) await refresh();
+    if (!document.hidden || isCutOff()) await refresh();
     // Send the second request early: the first status lacks the other members' reports.
     await new Promise((resolve) => setTimeout(resolve, round === 0 ? 600 : INTERVAL));
   }

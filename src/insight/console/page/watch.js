@@ -106,16 +106,21 @@ export function open(content, { key: begin }) {
     else location.hash = wanted;
   };
 
-  const describe = (text) => say(state, `${text}${count ? ` · ${plural(count, "change")} so far` : ""}`);
+  let connection = "";
+  function describe(text = connection) {
+    connection = text;
+    const shown = isPaused && text === "Live" ? `Paused, ${plural(undrawn, "new change")}` : text;
+    say(state, `${shown}${count ? ` · ${plural(count, "change")} so far` : ""}`);
+  }
 
   /** Adds the queued events to the top of the list in one batch. While paused, only shows how many are queued. */
   function draw() {
-    if (isPaused) return describe(`Paused, ${plural(undrawn, "new change")}`);
+    if (isPaused) return describe();
     const time = new Date().toLocaleTimeString();
     list.prepend(...waiting.reverse().map((event) => row(event, time)));
     [waiting, undrawn] = [[], 0];
     while (list.children.length > SHOWN_EVENTS) list.lastChild.remove();
-    describe("Live");
+    describe();
   }
 
   function take(events) {
@@ -144,7 +149,7 @@ export function open(content, { key: begin }) {
     };
     try {
       for await (const events of follow(prefixRange(prefix), position, signal, onbreak)) {
-        if (!isPaused) describe("Live");
+        describe("Live");
         take(events);
       }
     } catch (error) {

@@ -39,7 +39,11 @@ fn lists(browser: &Browser, endpoint: &str, page: &str) {
     browser.click("Delete it");
     browser.wait_for_text("1 key in total");
     assert_eq!(browser.value("document.querySelectorAll('.entries li').length"), 1);
+    put(endpoint, "/app/a", "last");
+    call(endpoint, "kv/deleterange", "", &json!({"key": BASE64.encode("/app/a")}));
+    browser.wait_for_text("Deleted at revision 7.");
     browser.click("Put it back");
+    browser.wait_for_text("last");
     browser.wait_for_text("2 keys in total");
     assert_eq!(browser.value("document.querySelectorAll('.entries li').length"), 2);
 
