@@ -122,7 +122,8 @@ async fn connect(
 pub(crate) fn first_turn(number: usize, groups: usize, endpoints: usize) -> usize {
     // After this many clients, groups and endpoints would pair up in the same way again.
     let period =
-        (1..endpoints).find(|nth| nth * groups % endpoints == 0).unwrap_or(endpoints) * groups;
+        (1..endpoints).find(|nth| (nth * groups).is_multiple_of(endpoints)).unwrap_or(endpoints)
+            * groups;
     number + number / period
 }
 
