@@ -352,7 +352,7 @@ pub(super) const FLAGS: &[Flag] = &[
     used(Logging, "log-format", Choice(&["json", "console", ""]), "json",
         "Log format: json (one object per line) or console (columns of text)."),
     used(Logging, "log-outputs", List, "default",
-        "Where to write the log: stderr (the default), stdout, systemd/journal, file paths or file:// URLs."),
+        "Where to write the log: stderr (the default), stdout, systemd/journal, paths or file URLs."),
     used(Logging, "enable-log-rotation", Bool, "false",
         "Rotate the files named by --log-outputs and --audit-log."),
     used(Logging, "log-rotation-config-json", Text, r#"{"maxsize": 100}"#,

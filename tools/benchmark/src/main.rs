@@ -72,7 +72,8 @@ use self::rounds::Rounds;
 use self::sweep::Sweep;
 use self::verdict::Failures;
 
-/// It keeps the states of all clients together, and cache misses on those are much of a request's cost.
+/// mimalloc keeps the states of all clients together, and cache misses on those are much of a
+/// request's cost.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

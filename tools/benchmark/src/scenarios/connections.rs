@@ -42,7 +42,8 @@ impl Connections {
         })
     }
 
-    /// Otherwise each client keeps its first connection, which spares it a few cache misses.
+    /// A client of a single endpoint keeps its connection until the leader changes, which spares it a
+    /// few cache misses.
     #[inline]
     pub(crate) fn do_clients_move(&self) -> bool {
         self.group_size > 1 || !self.replaced.borrow().is_empty()

@@ -83,8 +83,11 @@ async fn caches_continue_when_members_are_killed() {
     let load = Running::start(&cluster.endpoints().join(","), scratch.path(), &line(OBJECTS));
     let mut client = cluster.client(&names[1]).await;
     wait_for_load(&mut client, OBJECTS).await;
+    // On a busy machine, the load could otherwise end during the restart.
+    load.child.signal(Signal::STOP);
     cluster.restart(&names[0]);
     let leader = cluster.wait_for_leader().await;
+    load.child.signal(Signal::CONT);
     cluster.kill(&leader);
     cluster.wait_for_leader_but(&leader).await;
     cluster.restart(&leader);

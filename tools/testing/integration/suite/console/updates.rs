@@ -38,14 +38,14 @@ fn lists(browser: &Browser, endpoint: &str, page: &str) {
     browser.click("Delete");
     browser.click("Delete it");
     browser.wait_for_text("1 key in total");
-    assert_eq!(browser.value("document.querySelectorAll('.entries li').length"), 1);
+    browser.wait("document.querySelectorAll('.entries li').length === 1");
     put(endpoint, "/app/a", "last");
     call(endpoint, "kv/deleterange", "", &json!({"key": BASE64.encode("/app/a")}));
     browser.wait_for_text("Deleted at revision 7.");
     browser.click("Put it back");
     browser.wait_for_text("last");
     browser.wait_for_text("2 keys in total");
-    assert_eq!(browser.value("document.querySelectorAll('.entries li').length"), 2);
+    browser.wait("document.querySelectorAll('.entries li').length === 2");
 
     browser.click("Leases");
     browser.wait_for_text("There are no leases.");
@@ -148,7 +148,7 @@ fn ranges_of_roles(browser: &Browser, endpoint: &str, page: &str) {
     browser.press("Enter");
     browser.wait_for_text("shown");
     browser.wait_for_text("51 keys that you may read");
-    assert_eq!(browser.value("document.querySelectorAll('.entries li').length"), 51);
+    browser.wait("document.querySelectorAll('.entries li').length === 51");
     browser.fill("[type=search]", "9");
     browser.press("Enter");
     browser.wait_for_text("6 found in 51 keys");
