@@ -12,6 +12,8 @@ use crate::threshold::Threshold;
 
 /// Of a comparison.
 pub(crate) const ROUNDS_DEFAULT: u32 = 20;
+/// Without `--rounds`, an undecided comparison may take this many times its rounds.
+pub(crate) const EXTENSION_MAX: u32 = 3;
 
 const LOAD: &str = "Any workload";
 const VERDICT: &str = "Rounds and verdict";

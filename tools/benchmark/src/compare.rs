@@ -10,9 +10,8 @@ use urd_tools::ratio::{ROUNDS_MIN, Ratio, Verdict};
 use urd_tools::report::{BenchmarkReport, ComparedMetric, ComparisonReport, RoundReport};
 use urd_tools::statistics::median;
 
-use crate::args::ROUNDS_DEFAULT;
+use crate::args::{EXTENSION_MAX, ROUNDS_DEFAULT};
 use crate::cli::Cli;
-use crate::rounds::EXTENSION_MAX;
 use crate::scenarios::watching::KIND_EVENT;
 use crate::threshold::Threshold;
 use crate::{settings, stalls};

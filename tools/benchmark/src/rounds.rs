@@ -8,6 +8,7 @@ use urd_tools::report::{
     histogram_of_pairs, histogram_pairs, per,
 };
 
+use crate::args::EXTENSION_MAX;
 use crate::cli::Cli;
 use crate::cluster::Cluster;
 use crate::output::complain;
@@ -17,9 +18,6 @@ use crate::schedule::Schedule;
 use crate::series::add_counts;
 use crate::shortfall::{self, NEVER_SENT};
 use crate::{compare, interrupt};
-
-/// Without `--rounds`, an undecided comparison may take this many times its rounds.
-pub(crate) const EXTENSION_MAX: u32 = 3;
 
 /// The rounds on one cluster.
 pub(crate) struct Rounds {
