@@ -269,8 +269,8 @@ impl Lines {
     }
 
     fn ensure_ended(&self) -> Result<(), Failure> {
-        const CUT: &str = "the export is cut off. Make it again, or remove its first line to use \
-                           the keys that it has";
+        const CUT: &str = "the export is cut off. Make it again, or remove its first line and any \
+                           incomplete last one to use the keys that it has";
         if self.awaits_end { Err(self.invalid(CUT)) } else { Ok(()) }
     }
 
